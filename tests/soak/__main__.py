@@ -24,9 +24,11 @@ from tests.soak.checks import Checks, has_converged
 from tests.soak.faults import disturb_broker, disturb_database, disturb_links, disturb_nodes
 from tests.soak.mesh import Mesh, wait_until
 from tests.soak.order_work import OrderUser
-from tests.soak.record import Record, Witness
+from tests.soak.record import TOP, Record, Witness
 from tests.soak.removal import remove_visitor
+from tests.soak.sale_work import SaleUser
 from tests.soak.stock_work import StockUser
+from tests.soak.tree_work import TreeUser
 from tests.soak.work import User
 
 
@@ -57,6 +59,17 @@ def _work_under_faults(mesh: Mesh, seed: int, duration_s: float) -> None:
     for node in (*mesh.nodes.values(), mesh.visitor):
         for job in (StockUser.move_stock, StockUser.query_stock):
             jobs.append(partial(job, StockUser(mesh, next(seeds), stopping), node))
+    jobs.append(user().resume_tasks)
+    for node in mesh.nodes.values():
+        for job in (SaleUser.send_sales, SaleUser.decide_sales):
+            jobs.append(partial(job, SaleUser(mesh, next(seeds), stopping), node))
+    jobs.append(TreeUser(mesh, next(seeds), stopping).erase_loans)
+    for node in mesh.sites.values():
+        jobs.append(partial(TreeUser(mesh, next(seeds), stopping).transfer, node))
+    # Each removal comes shortly before a restore, whose copy may still have the forgeries.
+    for till, remover, at in zip(mesh.tills, (TOP, "hub"), (0.38, 0.63), strict=True):
+        job = TreeUser(mesh, next(seeds), stopping).lose_till
+        jobs.append(partial(job, till, mesh.sites[remover], at, duration_s))
     threads = [threading.Thread(target=guarded, args=(job,), daemon=True) for job in jobs]
     for thread in threads:
         thread.start()

@@ -8,8 +8,9 @@ from collections.abc import Iterator
 
 from akshi_mesh.features.schedule import operations as schedule
 from testnet.processes import NodeProcess
-from tests.soak import database, stock
+from tests.soak import database, sales, stock, tree
 from tests.soak.activity import idle_features
+from tests.soak.faults import stale_copies
 from tests.soak.mesh import (
     ECHOED_CHARS,
     JOURNAL,
@@ -24,7 +25,8 @@ from tests.soak.order_checks import OrderChecks
 from tests.soak.orders import client_of, files_in, orders_of, read_files
 from tests.soak.record import ANALYST, CASHIER, Batch, Item, Restore, key_of
 from tests.soak.removal import follow_hints, stock_differences
-from tests.soak.work import BATCH_JOBS
+from tests.soak.sale_work import answer_decisions
+from tests.soak.work import BATCH_JOBS, resume_paused
 
 SEARCHED_ENTRIES = 50
 REPEATED = "tasks that ran again, having first run after the copy"
@@ -39,12 +41,20 @@ IN_DOUBT = "tasks that failed with an unknown outcome, being interrupted after u
 
 
 def has_converged(mesh: Mesh) -> bool:
+    """Do what the tasks still need from an owner, and return whether all work has ended."""
     nodes = mesh.nodes.values()
+    resume_paused(mesh)
+    for node in nodes:
+        answer_decisions(mesh, node, only_due=False)
     if any(any(tasks_of(node, "open")) for node in nodes):
         return False
     if len({frozenset(entry["id"] for entry in entries_of(node)) for node in nodes}) > 1:
         return False
-    if any(_order_differences(mesh)) or any(stock_differences(mesh)):
+    if (
+        any(_order_differences(mesh))
+        or any(stock_differences(mesh))
+        or any(_tree_differences(mesh))
+    ):
         return False
     return not any(node.client.call(schedule.consumers, JOURNAL)[0].backlog for node in nodes)
 
@@ -60,6 +70,13 @@ def _order_differences(mesh: Mesh) -> Iterator[str]:
         home = node.home.path
         for problem in checks.disk_problems(files_in(home), files_in(home, incoming=True)):
             yield f"{problem} on {name}"
+
+
+def _tree_differences(mesh: Mesh) -> Iterator[str]:
+    at_top = tree.view_of(mesh.top)
+    for name, node in mesh.nodes.items():
+        if tree.view_of(node) != at_top:
+            yield f"the shelves of {name} and the top differ"
 
 
 def _is_in_doubt(task: dict) -> bool:
@@ -91,6 +108,7 @@ class Checks:
     def problems(self) -> Iterator[str]:
         journals = {name: list(entries_of(node)) for name, node in self._mesh.nodes.items()}
         texts = [entry["text"] for entry in journals["hub"]]
+        yield from stale_copies(self._mesh)
         yield from self._entries(texts)
         for batch in self._record.batches:
             yield from self._batch(batch)
@@ -100,8 +118,9 @@ class Checks:
             yield from self._searches(node, texts)
         yield from self._orders()
         yield from self._stock()
+        yield from self._tree()
         database.record_rows(self._mesh.postgres, self._record)
-        yield from idle_features(self._record)
+        yield from idle_features(self._record, len(self._mesh.unattended))
         yield from self._tasks()
         for key in list(self._record.runs):
             yield from self._repeats(key)
@@ -111,6 +130,23 @@ class Checks:
             yield from self._consumer(node, texts)
             run(node, "fsck")
             run(node, "audit", "verify")
+        self._mesh.top.stop()
+        run(self._mesh.top, "fsck")
+
+    def _tree(self) -> Iterator[str]:
+        yield from _tree_differences(self._mesh)
+        view = tree.view_of(self._mesh.top)
+        yield from (f"{problem} at the top" for problem in tree.site_problems(self._record, view))
+        self.allowed[tree.UNSYNCED_TRANSFERS] = len(tree.unsynced_transfers(self._record, view))
+        for key in self._record.forgeries_seen - tree.undone_on(self._mesh.top):
+            yield f"the history at the top does not list {key} as undone"
+
+    def _sales(self, listed: dict[tuple[str, str], list[dict]]) -> Iterator[str]:
+        checks = sales.SaleChecks(self._record)
+        rows = sales.step_rows(self._mesh.postgres)
+        for key in self._record.sales:
+            yield from checks.problems(key, rows[key], listed["sent", key], listed["received", key])
+        self.allowed |= checks.allowed
 
     def _orders(self) -> Iterator[str]:
         yield from _order_differences(self._mesh)  # first, because a read fetches a missing file
@@ -195,6 +231,7 @@ class Checks:
         for node in self._mesh.nodes.values():
             for task in tasks_of(node):
                 listed[task["direction"], key_of(task["title"])].append(task)
+        yield from self._sales(listed)
         for key, item in self._record.tasks.items():
             sent = listed["sent", key]
             received = listed["received", key]
@@ -255,9 +292,11 @@ class Checks:
             for restore in self._record.restores
             if restore.covers(*first) and node == restore.node and at_ms > restore.lost_ms
         ]
-        if len(later) == 1 and any(key in restore.unfinished for restore in restores):
+        # A task that may have used PostgreSQL fails when it is resumed, instead of running again.
+        may_repeat = len(later) == 1 and key in self._record.resumed and not key.startswith(CASHIER)
+        if may_repeat and any(key in restore.unfinished for restore in restores):
             self.allowed[REPEATED] += 1
-        elif len(later) == 1 and any(key in restore.unread for restore in restores):
+        elif may_repeat and any(key in restore.unread for restore in restores):
             self.allowed[REMAILED] += 1
         else:
             yield f"{key} ran {len(runs)} times: {runs}"

@@ -9,6 +9,7 @@ import sys
 from bench.peers.contest import REQUIREMENTS
 from tests.build_cache import cached
 from tests.postgres import PostgresServer
+from tests.soak import sales
 from tests.soak.record import Record
 
 DRIVER = REQUIREMENTS["psycopg"]
@@ -48,8 +49,8 @@ def driver_wheels():
     return cached("soak-wheels", (sys.version, *DRIVER), download)
 
 
-def create_table(server: PostgresServer) -> None:
-    server.sql(_RUNS)
+def create_tables(server: PostgresServer) -> None:
+    server.sql(_RUNS + sales.TABLE)
 
 
 def record_rows(server: PostgresServer, record: Record) -> None:

@@ -4,6 +4,7 @@ import json
 import random
 import threading
 import time
+from collections.abc import Iterator
 
 from akshi_mesh.features.backups import operations as backups
 from akshi_mesh.features.task import operations as tasks
@@ -22,9 +23,23 @@ from tests.soak.mesh import (
     wait_until,
 )
 from tests.soak.orders import files_in, orders_of
-from tests.soak.record import ANALYST, CASHIER, Restore, deletion_key, key_of, now_ms
+from tests.soak.record import (
+    ANALYST,
+    CASHIER,
+    DATABASE,
+    Outage,
+    Restore,
+    deletion_key,
+    key_of,
+    now_ms,
+)
 from tests.soak.stock import movements_in, stock_of
+from tests.soak.tree import counted_on
 from tests.soak.work import User
+
+# A node makes a copy every five minutes, so a shorter run has to ask for the copies.
+UNATTENDED_RUN_S_MIN = 480
+COPY_AGE_MS_MAX = 15 * 60_000  # as docs/howto/backup-and-upgrade.md promises
 
 
 def disturb_links(mesh: Mesh, seed: int, stopping: threading.Event) -> None:
@@ -62,10 +77,11 @@ def disturb_broker(mesh: Mesh, seed: int, stopping: threading.Event) -> None:
 def disturb_database(mesh: Mesh, seed: int, stopping: threading.Event) -> None:
     choices = random.Random(seed)
     while not stopping.wait(choices.uniform(30, 120)):
-        mesh.postgres.stop()
-        mesh.record.note("database stopped", f"port {mesh.postgres.port}")
-        stopping.wait(choices.uniform(0, 5))
-        mesh.postgres.start()
+        with mesh.record.outage(DATABASE):
+            mesh.postgres.stop()
+            mesh.record.note("database stopped", f"port {mesh.postgres.port}")
+            stopping.wait(choices.uniform(0, 5))
+            mesh.postgres.start()
 
 
 def disturb_nodes(mesh: Mesh, seed: int, stopping: threading.Event, duration_s: float) -> None:
@@ -73,12 +89,15 @@ def disturb_nodes(mesh: Mesh, seed: int, stopping: threading.Event, duration_s: 
     choices = random.Random(seed)
     began_s = time.monotonic()
     unrestored = choices.sample(DEVICES, len(DEVICES))
+    if duration_s >= UNATTENDED_RUN_S_MIN:
+        mesh.unattended.update(unrestored[:2])  # the last two that are restored
+    began_ms = now_ms()
     pending = []
     while not stopping.wait(choices.uniform(5, 30)):
         progress = (time.monotonic() - began_s) / duration_s
         if unrestored and progress > 1 - len(unrestored) / (len(DEVICES) + 1):
             name = unrestored.pop()
-            _restore(mesh, mesh.nodes[name], copy_age_s=choices.uniform(5, 20))
+            _restore(mesh, mesh.nodes[name], began_ms, copy_age_s=choices.uniform(5, 20))
             user = User(mesh, seed, stopping)
             for agent in (ANALYST, CASHIER):
                 user.send_task(mesh.nodes["hub"], f"{name}/{agent}", f"{agent}restored{name}")
@@ -87,21 +106,22 @@ def disturb_nodes(mesh: Mesh, seed: int, stopping: threading.Event, duration_s: 
             return
         if not pending:
             kinds = ("SIGKILL", "SIGKILL", "SIGTERM", "restart")
-            pending = [(kind, node) for kind in kinds for node in mesh.nodes.values()]
+            pending = [(kind, node) for kind in kinds for node in mesh.sites.values()]
             choices.shuffle(pending)
         kind, node = pending.pop()
         assert not node.has_ended, f"{node.name} exited by itself"
         mesh.record.note(kind, node.name)
-        if kind == "restart":
-            run(node, "restart")
-            continue
-        if kind == "SIGTERM":
-            node.terminate()
-            assert node.process.wait(TIMEOUT_S) == 0, f"{node.name} did not shut down cleanly"
-        node.kill()
-        time.sleep(choices.uniform(0, 8))
-        _note_mail(mesh)
-        mesh.start(node)
+        with mesh.record.outage(node.name):
+            if kind == "restart":
+                run(node, "restart")
+                continue
+            if kind == "SIGTERM":
+                node.terminate()
+                assert node.process.wait(TIMEOUT_S) == 0, f"{node.name} did not shut down cleanly"
+            node.kill()
+            time.sleep(choices.uniform(0, 8))
+            _note_mail(mesh)
+            mesh.start(node)
 
 
 def _note_mail(mesh: Mesh) -> None:
@@ -122,30 +142,46 @@ def _has_erased(mesh: Mesh, node: NodeProcess) -> bool:
 def _stored_keys(node: NodeProcess) -> set[str]:
     edits = {key for view in orders_of(node).values() for key in view.history}
     entries = {key_of(entry["text"]) for entry in entries_of(node)}
-    return edits | entries | movements_in(stock_of(node))
+    return edits | entries | movements_in(stock_of(node)) | set(counted_on(node))
 
 
-def _restore(mesh: Mesh, node: NodeProcess, *, copy_age_s: float) -> None:
-    """Take the node's disk away in the middle of its work, and restore its newest copy."""
+def _newest_copy(mesh: Mesh, node: NodeProcess) -> dict:
+    holders = [mesh.nodes[name] for name in DEVICES if name != node.name]
+    listed = "".join(run(holder, "backup", "--list", "--json").stdout for holder in holders)
+    copies = map(json.loads, listed.splitlines())
+    held = [copy for copy in copies if copy["did"] == node.did and copy["path"]]
+    return max(held, key=lambda copy: copy["at_ms"])
+
+
+def stale_copies(mesh: Mesh) -> Iterator[str]:
+    for name in DEVICES:
+        age_ms = now_ms() - _newest_copy(mesh, mesh.nodes[name])["at_ms"]
+        if age_ms > COPY_AGE_MS_MAX:
+            yield f"the newest copy of {name} is {age_ms // 1_000} s old"
+
+
+def _restore(mesh: Mesh, node: NodeProcess, began_ms: int, *, copy_age_s: float) -> None:
+    """Take the node's disk away in the middle of its work, and restore its newest copy.
+
+    An unattended node must have made that copy by itself since `began_ms`. Any other is asked for
+    a copy `copy_age_s` before it loses its disk.
+    """
     record = mesh.record
     others = [other for other in mesh.nodes.values() if other is not node]
-    holders = [other for other in others if other.name in DEVICES]
-
-    def newest_copy() -> dict:
-        listed = "".join(run(holder, "backup", "--list", "--json").stdout for holder in holders)
-        copies = map(json.loads, listed.splitlines())
-        held = [copy for copy in copies if copy["did"] == node.did and copy["path"]]
-        return max(held, key=lambda copy: copy["at_ms"])
+    is_automatic = node.name in mesh.unattended
 
     def only_here(files: set[str]) -> set[str]:
         return files.difference(*(files_in(other.home.path) for other in others))
 
     def is_copied() -> bool:
+        if is_automatic:
+            return _newest_copy(mesh, node)["at_ms"] > began_ms
         return any(delivery.has_copy for delivery in node.client.call(backups.copy).deliveries)
 
     def is_well_linked() -> bool:
         return mesh.paths[node.name].shape == FAST and len(linked_peers(node)) == len(others)
 
+    record.problems += stale_copies(mesh)
     # A recent copy and a good link keep the restore from excusing much.
     mesh.is_calm = True  # On a slow machine, a copy takes longer than the time between faults.
     wait_until(lambda: is_well_linked() and is_copied(), f"a copy of {node.name}")
@@ -157,6 +193,8 @@ def _restore(mesh: Mesh, node: NodeProcess, *, copy_age_s: float) -> None:
         # An erasure that has not left the node would be lost with its disk.
         wait_until(lambda: all(_has_erased(mesh, other) for other in others), "erasures to spread")
         wait_until(is_well_linked, f"the links of {node.name}")
+        outage = Outage(node.name, now_ms(), is_restore=True)
+        record.outages.append(outage)
         node.kill()
         lost_ms = now_ms()
         lost_home = node.home.path.rename(mesh.folder / f"{node.name}-lost")
@@ -167,22 +205,27 @@ def _restore(mesh: Mesh, node: NodeProcess, *, copy_age_s: float) -> None:
         surviving = {key for other in others for key in _stored_keys(other)}
         lost_files = only_here(files_in(lost_home, incoming=True))
         unfinished = [task for other in others for task in tasks_of(other, "open")]
-        path = newest_copy()["path"]
+        path = _newest_copy(mesh, node)["path"]
         restored = run(node, "restore", path, "--yes", "--json", typed=mesh.recovery_code)
         (mesh.folder / f"{node.name}-restore.txt").write_text(restored.stderr)
-        assert "a task that arrived after the backup runs again" in restored.stderr
+        outage.ended_ms = now_ms()
+        assert "so it is paused when it arrives" in restored.stderr
         assert "may be handled again" in restored.stderr
-        assert "still in a broker's mailbox" in restored.stderr
         _note_mail(mesh)
         with mesh.broker.outage_lock:
             unread = unread_tasks(mesh.broker.address, lost_home)
         mesh.start(node)
         paused = node.client.call(tasks.resume_all)
-        unfinished += [node.client.call(tasks.get, task_id) for task_id in paused]
+        resumed = [node.client.call(tasks.get, task_id) for task_id in paused]
+        record.resumed.update(key_of(task["title"]) for task in resumed)
         run(node, "schedule", "run", "ledger")
         copied_ms = json.loads(restored.stdout)["made_ms"]
-        keys = {key_of(task["title"]) for task in unfinished}
-        restore = Restore(node.name, copied_ms, lost_ms, surviving, keys, lost_files, unread)
+        assert copied_ms > began_ms, f"the copy of {node.name} is from the setup"
+        keys = {key_of(task["title"]) for task in (*unfinished, *resumed)}
+        restore = Restore(
+            node.name, copied_ms, lost_ms, surviving, keys, lost_files, unread, is_automatic
+        )
         record.restores.append(restore)
     age_s = (lost_ms - copied_ms) / 1_000
-    record.note("restore", f"{node.name}, copy {age_s:.0f} s old, {len(paused)} tasks paused")
+    event = "restore from an automatic copy" if is_automatic else "restore from a requested copy"
+    record.note(event, f"{node.name}, copy {age_s:.0f} s old, {len(paused)} tasks paused")

@@ -1,9 +1,12 @@
-"""Set up a hub and three devices of one owner. Each has three worker agents and a consumer.
+"""Set up a hub and three devices of one owner. Each has four worker agents and a consumer.
 
 Devices tell each other where they listen, and would bypass a proxy. So only the hub listens, and it
 is not in their group. Two devices dial it, and reach each other through it. The third has only the
 broker, which all nodes use. All connections of a device take its `SlowPath`. A visitor also
 dials the hub. It is not among `Mesh.nodes`, and suffers no faults of its own.
+
+The hub is also the middle of a tree, which `tree.py` describes. Its top and its tills are not among
+`Mesh.nodes` either.
 """
 
 import contextlib
@@ -21,6 +24,7 @@ from unittest import mock
 
 from anyio.from_thread import BlockingPortal
 
+from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as tasks
@@ -34,18 +38,22 @@ from tests.postgres import PASSWORD, PostgresServer
 from tests.soak import database
 from tests.soak.broker import SoakBroker
 from tests.soak.orders import ORDERS
-from tests.soak.record import ANALYST, CASHIER, VISITOR, Record, key_of
+from tests.soak.record import ANALYST, CASHIER, SELLER, TOP, VISITOR, Record, key_of
+from tests.soak.sales import SELLER_CODE
 from tests.soak.stock import STOCK
+from tests.soak.tree import SHELVES
 
 DEVICES = ("desk", "laptop", "server")
 BROKERED = "server"
+TILLS = ("kiosk", "van")
 JOURNAL = "log"
 SHARED = (f"journal:{JOURNAL}", f"journal:{ORDERS}", f"eraser:{ORDERS}", f"journal:{STOCK}")
-WORKERS = ("clerk", ANALYST, CASHIER)
+WORKERS = ("clerk", ANALYST, CASHIER, SELLER)
 FAST = LinkShape(FASTEST_KBIT_PER_S, round_trip_s=0.001)
 TIMEOUT_S = 300.0
 ECHOED_CHARS = 40_000  # a longer result would be a file
-CONFIG = '[telemetry]\nlog_format = "json"\n' + "".join(map(mesh_journal, (JOURNAL, ORDERS, STOCK)))
+JSON_LOG = '[telemetry]\nlog_format = "json"\n'
+CONFIG = JSON_LOG + "".join(map(mesh_journal, (JOURNAL, ORDERS, STOCK)))
 CLERK = """
 import {modules}
 
@@ -79,14 +87,29 @@ def wait_until(check: Callable[[], object], what: str) -> None:
         time.sleep(1)
 
 
-def run(node: NodeProcess, *words: str, typed: str = "") -> subprocess.CompletedProcess[str]:
-    """Run a command on the node's home. It must succeed."""
+def run(
+    node: NodeProcess, *words: str, typed: str = "", exit_codes: tuple[int, ...] = (0,)
+) -> subprocess.CompletedProcess[str]:
+    """Run a command on the node's home. It must end with one of `exit_codes`."""
     command = [*COMMAND, *words, "--home", str(node.home.path)]
     done = subprocess.run(
         command, input=typed, capture_output=True, text=True, check=False, timeout=TIMEOUT_S
     )
-    assert done.returncode == 0, f"{' '.join(words)} on {node.name}: {done.stdout}{done.stderr}"
+    said = done.stdout + done.stderr
+    assert done.returncode in exit_codes, f"{' '.join(words)} on {node.name}: {said}"
     return done
+
+
+def run_when_up(node: NodeProcess, *words: str) -> subprocess.CompletedProcess[str]:
+    """Run a command, and repeat it for as long as it fails because the node is down."""
+    attempts = []
+
+    def has_succeeded() -> bool:
+        attempts.append(run(node, *words, exit_codes=(0, Unavailable.exit_code)))
+        return attempts[-1].returncode == 0
+
+    wait_until(has_succeeded, f"{' '.join(words)} on {node.name}")
+    return attempts[-1]
 
 
 def entries_of(node: NodeProcess) -> Iterator[journal.EntryInfo]:
@@ -133,20 +156,25 @@ class Mesh:
             name: NodeProcess.create(name, folder / name, CONFIG) for name in ("hub", *DEVICES)
         }
         self.visitor = NodeProcess.create(VISITOR, folder / VISITOR, CONFIG)
+        self.top = NodeProcess.create(TOP, folder / TOP, JSON_LOG)
+        self.tills = [NodeProcess.create(name, folder / name, JSON_LOG) for name in TILLS]
+        self.sites = {TOP: self.top, **self.nodes}  # the honest nodes of the tree
         self.postgres = postgres
         self.paths = {name: SlowPath(FAST) for name in DEVICES}
         self.broker = SoakBroker(folder / "broker")
         self.restore_lock = threading.Lock()
         self.is_calm = False  # no new network fault or copy begins
+        self.unattended: set[str] = set()  # the devices that nobody asks for a copy
         self.recovery_code = ""
-        # On 127.0.0.1, an outgoing connection could take the port while the hub is down.
-        self._hub_address = "127.0.0.77:0"
+        # On 127.0.0.1, an outgoing connection could take the port while its node is down.
+        self._addresses = {TOP: "127.0.0.79:0"}
 
     def start(self, node: NodeProcess) -> None:
         node.on_log = partial(self._log, node.name)
-        node.launch(listen=self._hub_address if node.name == "hub" else "off")
+        node.launch(listen=self._addresses.get(node.name, "off"))
         node.wait_ready()
-        self._hub_address = self.nodes["hub"].address
+        if node.name in self._addresses:
+            self._addresses[node.name] = node.address
 
     @contextlib.contextmanager
     def running(self, witness_url: str) -> Iterator[None]:
@@ -160,7 +188,7 @@ class Mesh:
 
             only_wheels = pip_variables(real_wheels(), database.driver_wheels())
             stack.enter_context(mock.patch.dict(os.environ, only_wheels))
-            database.create_table(self.postgres)
+            database.create_tables(self.postgres)
             stack.callback(self.broker.kill)
             self.broker.start()
             brokers = {name: f"nats://{reach(name, self.broker.address)}" for name in self.nodes}
@@ -171,14 +199,24 @@ class Mesh:
             with ThreadPoolExecutor() as threads:
                 add = partial(self._add_agents, witness_url=witness_url)
                 list(threads.map(add, self.nodes.values()))
+            # An invitation has the hub's address, so the hub listens only after this first one.
+            self._link_to_hub(self.nodes[BROKERED])
+            self.nodes["hub"].stop()
+            self._addresses["hub"] = "127.0.0.77:0"
+            self.start(self.nodes["hub"])
             for name in DEVICES:
-                address = None if name == BROKERED else reach(name, self._hub_address)
-                self._link_to_hub(self.nodes[name], address)
+                if name != BROKERED:
+                    address = reach(name, self._addresses["hub"])
+                    self._link_to_hub(self.nodes[name], "--direct", "--address", address)
             self._form_group()
             for name in ("laptop", "server"):
                 _keep_only_broker(self.nodes[name], brokers[name])
             stack.callback(self.visitor.stop)
             self._admit_visitor()
+            for node in (self.top, *self.tills):
+                stack.callback(node.stop)
+                self.start(node)
+            self._form_tree()
             yield
 
     def _add_agents(self, node: NodeProcess, witness_url: str) -> None:
@@ -194,20 +232,34 @@ class Mesh:
         analyst.write_text(source(modules="akshi, numpy", echo=REVERSED))
         analyst.with_name("requirements.txt").write_text("numpy\n")
         run(node, "agents", "add", str(analyst), "--tier", "2", *may_post)
-        self._add_cashier(node)
+        cashier = database.CASHIER_CODE.format(node=node.name, chars=ECHOED_CHARS)
+        self._add_database_agent(node, CASHIER, cashier)
+        self._add_database_agent(node, SELLER, SELLER_CODE.format(node=node.name))
         ledger = code / "ledger.py"
         ledger.write_text(LEDGER)
         run(node, "agents", "add", str(ledger), "--cap", "database", "--cap", f"journal:{JOURNAL}")
         run(node, "schedule", "add", "ledger", "--on-journal", JOURNAL, "--entries")
 
-    def _add_cashier(self, node: NodeProcess) -> None:
-        cashier = self.folder / f"{node.name}-database-code" / f"{CASHIER}.py"
-        cashier.parent.mkdir()
-        cashier.write_text(database.CASHIER_CODE.format(node=node.name, chars=ECHOED_CHARS))
-        cashier.with_name("requirements.txt").write_text("\n".join(database.DRIVER))
-        run(node, "agents", "add", str(cashier), "--tier", "2", "--url-env", "DATABASE_URL")
+    def _add_database_agent(self, node: NodeProcess, name: str, code: str) -> None:
+        source = self.folder / f"{node.name}-{name}-code" / f"{name}.py"
+        source.parent.mkdir()
+        source.write_text(code)
+        source.with_name("requirements.txt").write_text("\n".join(database.DRIVER))
+        run(node, "agents", "add", str(source), "--tier", "2", "--url-env", "DATABASE_URL")
         url = self.postgres.url("clerk")
-        run(node, "agents", "allow", CASHIER, database.PERMISSION, "--url", url, typed=PASSWORD)
+        run(node, "agents", "allow", name, database.PERMISSION, "--url", url, typed=PASSWORD)
+
+    def _form_tree(self) -> None:
+        hub = self.nodes["hub"]
+        for above, below in ((self.top, hub), *((hub, till) for till in self.tills)):
+            offer = ("--name", below.name, "--allow", f"journal:{SHELVES}", "--direct")
+            run(below, "join", "--name", above.name, typed=run(above, "invite", *offer).stdout)
+        for name in DEVICES:
+            run(hub, "journal", "share", SHELVES, "--with", name)
+            run(self.nodes[name], "journal", "accept", SHELVES, "--from", "hub")
+        for name in DEVICES:
+            shown = run(self.nodes[name], "trust", "show", "hub").stdout
+            assert f"upstream:{SHELVES}" in shown, f"{name} does not follow the hub: {shown}"
 
     def _admit_visitor(self) -> None:
         hub = self.nodes["hub"]
@@ -218,14 +270,16 @@ class Mesh:
         self.visitor.client.call(trust.add, hub.did, name="hub", address=hub.address, allow=allow)
         wait_until(lambda: linked_peers(self.visitor), "the visitor to reach the hub")
 
-    def _link_to_hub(self, device: NodeProcess, address: str | None) -> None:
+    def _link_to_hub(self, device: NodeProcess, *route: str) -> None:
         hub = self.nodes["hub"]
         rights = {
             "allow": [*(f"a2a:{agent}" for agent in WORKERS), *SHARED],
             "caps": ["http_fetch", database.PERMISSION],
         }
-        hub.client.call(trust.add, device.did, name=device.name, **rights)
-        device.client.call(trust.add, hub.did, name="hub", address=address, **rights)
+        invitation = run(hub, "invite", "--name", device.name, *route).stdout
+        run(device, "join", "--name", "hub", typed=invitation)
+        hub.client.call(trust.add, device.did, **rights)
+        device.client.call(trust.add, hub.did, **rights)
         wait_until(lambda: linked_peers(device), f"{device.name} to reach the hub")
 
     def _form_group(self) -> None:

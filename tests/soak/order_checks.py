@@ -7,7 +7,7 @@ from tests.soak.orders import OrderView
 from tests.soak.record import Edit, Record, deletion_key
 
 UNSYNCED_EDITS = "edits lost with a disk, written after its copy and before any sync"
-UNSYNCED_FILES = "files lost with a disk before any peer had them, since copies hold no files"
+UNSYNCED_FILES = "files lost with a disk before any peer had them, being newer than its copy"
 
 
 class OrderChecks:

@@ -1,8 +1,11 @@
 """Keep a record of the soak that does not depend on what the nodes store."""
 
+import contextlib
+import math
 import random
 import time
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -11,6 +14,9 @@ RESPONSE_DELAY_S_MAX = 0.6  # so that most faults hit tasks that are running
 ANALYST = "analyst"  # the agent with a library; the keys of its tasks start with its name
 CASHIER = "cashier"  # the agent that uses PostgreSQL, whose keys do too
 VISITOR = "visitor"  # the writer that some nodes remove
+SELLER = "seller"  # the agent that waits for a decision; the keys of sales start with its name
+TOP = "hq"  # the top of the tree
+DATABASE = "PostgreSQL"
 
 
 def now_ms() -> int:
@@ -55,6 +61,53 @@ class Movement:
     confirmed_ms: int | None = None
 
 
+@dataclass(slots=True)
+class Transfer:
+    """An addition to a counter in the tree. A forged one is a thief's."""
+
+    node: str
+    shelf: str
+    amount: int
+    is_forged: bool = False
+    confirmed_ms: int | None = None
+
+
+@dataclass(slots=True)
+class Sale:
+    """A task for a seller, whose operator answers `wait_s` after first seeing its decision.
+
+    Attributes:
+        asked_ms: When the operator first saw the decision, or 0.
+        answered_ms: When the operator first tried to answer, or 0.
+        decided_ms: When the node confirmed the answer, or 0.
+        decisions: The IDs under which the operator saw the decision.
+    """
+
+    node: str
+    seller: str
+    is_approved: bool
+    wait_s: float = 0
+    sent_ms: int = field(default_factory=now_ms)
+    confirmed_ms: int | None = None
+    asked_ms: int = 0
+    answered_ms: int = 0
+    decided_ms: int = 0
+    decisions: set[str] = field(default_factory=set)
+
+
+@dataclass(slots=True)
+class Outage:
+    """A time during which the soak stopped a node or the database."""
+
+    name: str
+    began_ms: int
+    ended_ms: float = math.inf
+    is_restore: bool = False
+
+    def overlaps(self, began_ms: int, ended_ms: int) -> bool:
+        return self.began_ms <= ended_ms and began_ms <= self.ended_ms
+
+
 @dataclass(frozen=True, slots=True)
 class Batch:
     inputs: list[str]
@@ -68,10 +121,11 @@ class Restore:
     """A node that lost its disk at `lost_ms`, and was restored from the copy of `copied_ms`.
 
     Attributes:
-        surviving: The entries, edits and movements that another node had while this one was down.
+        surviving: The entries, edits, movements and transfers that another node had meanwhile.
         unfinished: The tasks that a sender still waited for, or that the restore paused.
         lost_files: The files that were only on the lost disk.
         unread: The tasks in its mailbox, which a link may have delivered too.
+        is_automatic: Whether the node made the copy without being asked.
     """
 
     node: str
@@ -81,6 +135,7 @@ class Restore:
     unfinished: set[str]
     lost_files: set[str]
     unread: set[str]
+    is_automatic: bool = False
 
     def covers(self, node: str, at_ms: int) -> bool:
         return node == self.node and self.copied_ms <= at_ms <= self.lost_ms
@@ -93,6 +148,8 @@ class Record:
     Attributes:
         visitors_accepted: The visitor's movements that a node had when it removed the visitor.
         queries: The number of pages with a result that were checked during the faults.
+        forgeries_seen: Forged transfers that counted at the top and on a device before a removal.
+        resumed: The tasks that a restore paused, and that the owner then resumed.
     """
 
     tasks: dict[str, Item] = field(default_factory=dict)
@@ -104,6 +161,12 @@ class Record:
     movements: dict[str, Movement] = field(default_factory=dict)
     visitors_accepted: set[str] = field(default_factory=set)
     queries: int = 0
+    transfers: dict[str, Transfer] = field(default_factory=dict)
+    erased_shelves: set[str] = field(default_factory=set)
+    forgeries_seen: set[str] = field(default_factory=set)
+    sales: dict[str, Sale] = field(default_factory=dict)
+    outages: list[Outage] = field(default_factory=list)
+    resumed: set[str] = field(default_factory=set)
     posted: set[str] = field(default_factory=set)
     batches: list[Batch] = field(default_factory=list)
     restores: list[Restore] = field(default_factory=list)
@@ -114,6 +177,19 @@ class Record:
     def note(self, event: str, detail: str) -> None:
         self.events.append(event)
         print(f"{time.strftime('%X')} {event}: {detail}", flush=True)
+
+    @contextlib.contextmanager
+    def outage(self, name: str, *, is_restore: bool = False) -> Iterator[None]:
+        outage = Outage(name, now_ms(), is_restore=is_restore)
+        self.outages.append(outage)
+        yield
+        outage.ended_ms = now_ms()
+
+    def is_restored(self, name: str, *, since_ms: int) -> bool:
+        return any(
+            outage.is_restore and outage.name == name and outage.ended_ms >= since_ms
+            for outage in self.outages
+        )
 
 
 def key_of(text: str) -> str:

@@ -15,12 +15,23 @@ from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.task import operations as tasks
 from testnet.processes import COMMAND, NodeProcess, leash
 from testnet.workload import Workload
-from tests.soak.mesh import DEVICES, JOURNAL, Mesh, search, wait_until
-from tests.soak.record import ANALYST, CASHIER, Batch, Item, now_ms
+from tests.soak.mesh import DEVICES, JOURNAL, Mesh, search, tasks_of, wait_until
+from tests.soak.record import ANALYST, CASHIER, Batch, Item, key_of, now_ms
 
 BATCH_JOBS = 4
 ERASURES_MAX = 90  # peers apply only 100 erasures a day from one node without approval
 NODE_DOWN = (Unavailable, BadToken)  # a restored node has a new API token
+
+
+def resume_paused(mesh: Mesh) -> None:
+    """Resume the tasks that restored nodes have paused on arrival, as their owner would."""
+    with mesh.restore_lock:
+        for restore in mesh.record.restores:
+            node = mesh.nodes[restore.node]
+            for task in list(tasks_of(node, "open")):
+                if task.get("is_held"):
+                    mesh.record.resumed.add(key_of(task["title"]))
+                    node.client.call(tasks.resume, task["id"])
 
 
 class User:
@@ -89,14 +100,19 @@ class User:
 
     def make_copies(self) -> None:
         for number in self._turns(75):
-            if self._mesh.is_calm:
-                continue
             name = DEVICES[number % len(DEVICES)]
+            if self._mesh.is_calm or name in self._mesh.unattended:
+                continue
             with contextlib.suppress(*NODE_DOWN):
                 result = self._mesh.nodes[name].client.call(backups.copy)
                 for delivery in result.deliveries:
                     event = "copy delivered" if delivery.has_copy else "copy postponed"
                     self._record.note(event, f"{name} to {delivery.holder} {delivery.why}")
+
+    def resume_tasks(self) -> None:
+        for _ in self._turns(5):
+            with contextlib.suppress(*NODE_DOWN):
+                resume_paused(self._mesh)
 
     def run_batches(self) -> None:
         for number in self._turns(40):

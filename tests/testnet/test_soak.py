@@ -6,14 +6,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.soak import removal
+from tests.soak import faults, removal
 from tests.soak.activity import idle_features
 from tests.soak.checks import REMAILED, Checks
 from tests.soak.order_checks import UNSYNCED_EDITS, UNSYNCED_FILES, OrderChecks
 from tests.soak.orders import OrderView, files_in
-from tests.soak.record import Edit, Movement, Record, Restore
+from tests.soak.record import Edit, Movement, Outage, Record, Restore, Sale, Transfer
 from tests.soak.removal import false_reports
+from tests.soak.sales import SaleChecks, StepRow, note_for
 from tests.soak.stock import StockItem, counter_problems, lost_movements
+from tests.soak.tree import SiteView, site_problems
 
 HISTORY = ["new", "left", "right", "roof"]
 FIELDS = {"status": ["right", "left"], "photo": ["roof"]}
@@ -28,6 +30,20 @@ def edit(at_ms, field, seen=(), sha256="", order="17"):
 def record():
     edits = [edit(10, "status"), edit(20, "status", ["new"]), edit(30, "status", ["new"])]
     return Record(edits=dict(zip(HISTORY, [*edits, edit(40, "photo", sha256="ab")], strict=True)))
+
+
+def transfers():
+    return {
+        "a": Transfer("desk", "tea", 2, confirmed_ms=40),
+        "b": Transfer("van", "tea", 3, confirmed_ms=40),
+        "forged": Transfer("van", "tea", 7, is_forged=True, confirmed_ms=41),
+        "erased": Transfer("desk", "loan", 1, confirmed_ms=10),
+    }
+
+
+def sale(**changes):
+    times = {"sent_ms": 10, "confirmed_ms": 11, "asked_ms": 20, "answered_ms": 30, "decided_ms": 31}
+    return replace(Sale("hub", "desk", is_approved=True, **times), **changes)
 
 
 def checks_of(record, history=HISTORY, fields=FIELDS):
@@ -108,7 +124,11 @@ def test_remains_of_erased_order_are_reported(record, tmp_path):
 
 
 @pytest.mark.parametrize(
-    "part", ["edits", "erased_orders", "runs", "events", "posted", "movements", "visitors_accepted"]
+    "part",
+    [
+        *("edits", "erased_orders", "runs", "events", "posted", "movements", "visitors_accepted"),
+        *("transfers", "erased_shelves", "sales", "outages"),
+    ],
 )
 def test_feature_without_work_is_reported(record, part):
     record.edits["door"] = edit(50, "photo", ["a", "b"], "cd", order="18")
@@ -121,6 +141,11 @@ def test_feature_without_work_is_reported(record, part):
     record.visitors_accepted.add("movementvisitor1")
     record.queries = 1
     record.posted.add("clerkhub2")
+    record.events += [f"removal with --undo-after on {name}" for name in ("hq", "hub")]
+    record.transfers = transfers()
+    record.erased_shelves.add("loan")
+    record.sales = {"yes": sale(), "no": sale(is_approved=False)}
+    record.outages = [Outage("desk", 22, 23), Outage("desk", 24, 25, is_restore=True)]
     assert not list(idle_features(record))
     getattr(record, part).clear()
     assert list(idle_features(record))
@@ -136,11 +161,104 @@ def test_feature_without_work_is_reported(record, part):
     ],
 )
 def test_unread_mail_excuses_one_repeat_of_a_run_after_the_copy(unread, times_ms, is_excused):
-    record = Record(restores=[replace(RESTORE, unread={unread})])
+    record = Record(restores=[replace(RESTORE, unread={unread})], resumed={"a"})
     record.runs["a"] = [("desk", at_ms) for at_ms in times_ms]
     checks = Checks(SimpleNamespace(record=record))
     assert any(checks._repeats("a")) != is_excused
     assert checks.allowed[REMAILED] == is_excused
+
+
+@pytest.mark.parametrize(
+    ("key", "is_resumed", "is_excused"),
+    [("clerk1", True, True), ("clerk1", False, False), ("cashier1", True, False)],
+)
+def test_repeat_needs_a_resume_and_no_database(key, is_resumed, is_excused):
+    record = Record(restores=[replace(RESTORE, unfinished={key})])
+    record.resumed = {key} if is_resumed else set()
+    record.runs[key] = [("desk", 40), ("desk", 50)]
+    assert any(Checks(SimpleNamespace(record=record))._repeats(key)) != is_excused
+
+
+@pytest.mark.parametrize("is_automatic", [True, False])
+def test_unattended_device_must_be_restored_from_an_automatic_copy(is_automatic):
+    record = Record(restores=[replace(RESTORE, is_automatic=is_automatic)])
+    problems = list(idle_features(record, unattended_count=1))
+    assert ("only 0 of 1 restores used an automatic copy" in problems) != is_automatic
+
+
+@pytest.mark.parametrize(("age_min", "problem_count"), [(14, 0), (16, 3)])
+def test_copy_must_be_as_recent_as_promised(monkeypatch, age_min, problem_count):
+    copy = {"at_ms": faults.now_ms() - age_min * 60_000}
+    monkeypatch.setattr(faults, "_newest_copy", lambda *_: copy)
+    mesh = SimpleNamespace(nodes=dict.fromkeys(faults.DEVICES))
+    assert len(list(faults.stale_copies(mesh))) == problem_count
+
+
+@pytest.mark.parametrize(
+    ("counted", "qty", "expected"),
+    [
+        (["a", "b"], 5, ""),
+        (["b"], 3, "a is lost"),
+        (["a", "a", "b"], 5, "a counts 2 times"),
+        (["a", "b", "forged"], 12, "the forged forged counts"),
+        (["a", "b", "erased"], 5, "the erased erased counts"),
+        (["a", "b", "the overwrite"], 5, "the overwrite counts"),
+        (["a", "b"], 0, "tea does not show"),
+    ],
+)
+def test_damaged_site_is_reported(counted, qty, expected):
+    record = Record(transfers=transfers(), erased_shelves={"loan"})
+    shown = {"tea": StockItem(qty, frozenset(counted) & {"a", "b", "forged"})}
+    problems = list(site_problems(record, SiteView(shown, counted)))
+    assert problems[0].startswith(expected) if expected else not problems
+
+
+@pytest.mark.parametrize(("surviving", "problems"), [(set(), []), ({"a"}, ["a is lost"])])
+def test_restore_excuses_only_an_unsynced_transfer(surviving, problems):
+    record = Record(transfers=transfers(), erased_shelves={"loan"})
+    record.restores.append(replace(RESTORE, surviving=surviving))
+    view = SiteView({"tea": StockItem(3, frozenset("b"))}, ["b"])
+    assert list(site_problems(record, view)) == problems
+
+
+CHECK = StepRow("desk", "check", "", 15)
+BOOK = StepRow("desk", "book", note_for("s"), 35)
+DENIED = {"is_approved": False}
+UNANSWERED = {"answered_ms": 0, "decided_ms": 0}
+IN_WAIT = Outage("desk", 22, 25)
+IN_STEP = Outage("desk", 36, 38)
+RESTORED = Outage("desk", 22, 25, is_restore=True)
+
+
+@pytest.mark.parametrize(
+    ("changes", "rows", "outcome", "outage", "expected"),
+    [
+        ({}, [CHECK, BOOK], "completed", IN_WAIT, ""),
+        (DENIED, [CHECK], "rejected", IN_WAIT, ""),
+        ({}, [CHECK, BOOK], "unknown", IN_STEP, ""),
+        ({}, [CHECK], "failed", replace(IN_STEP, name="PostgreSQL"), ""),
+        (UNANSWERED, [CHECK], "unknown", RESTORED, ""),
+        ({}, [CHECK, CHECK, BOOK], "completed", IN_WAIT, "ran 2 times"),
+        ({}, [CHECK, BOOK, BOOK], "unknown", IN_STEP, "ran 2 times"),
+        ({}, [CHECK, BOOK], "completed", RESTORED, "ran after a restore"),
+        (DENIED, [CHECK, BOOK], "completed", IN_WAIT, "without its approval"),
+        ({"answered_ms": 36}, [CHECK, BOOK], "completed", IN_WAIT, "without its approval"),
+        ({}, [CHECK, replace(BOOK, note="other")], "completed", IN_WAIT, "without its approval"),
+        ({}, [CHECK], "completed", IN_WAIT, "ended as completed"),
+        ({}, [CHECK], "rejected", IN_WAIT, "ended as rejected"),
+        ({}, [CHECK], "unknown", IN_WAIT, "ended as unknown"),
+        (UNANSWERED, [CHECK], "unknown", IN_WAIT, "ended as unknown"),
+        ({}, [CHECK, BOOK], "unknown", replace(IN_STEP, name="hub"), "ended as unknown"),
+        ({}, [CHECK, BOOK], "failed", replace(IN_STEP, name="PostgreSQL"), "ended as failed"),
+        ({"decisions": {"a", "b"}}, [CHECK, BOOK], "completed", IN_WAIT, "2 decisions"),
+        ({}, [CHECK, BOOK], None, IN_WAIT, "is lost"),
+    ],
+)
+def test_sale_must_match_its_decision_and_its_rows(changes, rows, outcome, outage, expected):
+    record = Record(sales={"s": sale(**changes)}, outages=[outage])
+    task = {"outcome": outcome, "text": f"booked {note_for('s')}", "why": "", "updated_ms": 40}
+    problems = list(SaleChecks(record).problems("s", rows, [task] if outcome else [], []))
+    assert expected in problems[0] if expected else not problems
 
 
 def test_library_agent_must_run_after_a_restore():
