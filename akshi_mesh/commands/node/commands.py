@@ -335,7 +335,10 @@ def restart(
         note_in_flight_calls(lambda: node.call(operations.under_way))
     session.home.upgrade_notes_path.unlink(missing_ok=True)
     try:
-        node.call(operations.restart)
+        # If the shutdown is slow, the watchdog restarts the node before it has responded. The loop
+        # below finds out whether a restart has happened.
+        with contextlib.suppress(NoNode):
+            node.call(operations.restart)
     except (NotFound, NodeBug) as unknown:  # the package was upgraded under the running node
         why = "the running node is from an older release that cannot restart itself"
         why = str(unknown) if isinstance(unknown, NodeBug) else why

@@ -67,6 +67,22 @@ def test_restart_applies_new_listen_address_in_same_process(tmp_path: Path) -> N
     assert node.home.log_path.read_text().count("node.ready") >= 2
 
 
+def test_restart_succeeds_if_the_watchdog_performs_it_before_the_response(tmp_path: Path) -> None:
+    node = NodeProcess.create("n", tmp_path / "n", "")
+    node.command = command(
+        "import trio; from akshi_mesh.features.node.shutdown import NodeShutdown; "
+        "NodeShutdown._wait_killed = lambda _: trio.sleep_forever()"
+    )
+    node.launch()
+    try:
+        node.wait_ready()
+        restarted = typed(node, "restart")
+        assert restarted.returncode == 0, restarted.stderr
+        assert not node.has_ended
+    finally:
+        node.stop()
+
+
 def test_restart_under_systemd_keeps_process_and_resumes_tasks(tmp_path: Path, monkeypatch) -> None:
     node = NodeProcess.create("n", tmp_path / "n", "")
     node.config = tmp_path / "runtime.toml"
