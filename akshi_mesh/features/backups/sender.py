@@ -130,8 +130,9 @@ class CopySender:
             self._should_send.notify()
         # The period counts from the newest copy rather than from the start. Otherwise a node that
         # is only ever on for a few minutes, or that keeps crashing, would never make another one.
+        await trio.sleep(min(STARTUP_S, POLL_S))
         age_s = abs(wall_ms() - self.progress.made_ms) / 1_000  # the clock may have been set back
-        await trio.sleep(min(max(POLL_S - age_s, STARTUP_S), POLL_S))
+        await trio.sleep(max(POLL_S - age_s, 0))
         while True:
             if abs(wall_ms() - offered_ms) >= REOFFER_MS:  # a holder's copy may have been damaged
                 offered_ms = wall_ms()

@@ -89,11 +89,14 @@ async def test_change_is_copied_as_a_difference_and_an_idle_node_makes_none(tmp_
 @pytest.mark.parametrize(
     ("age_s", "due_s"), [(0, 300), (200, 100), (290, 30), (86_400, 30), (-86_400, 30)]
 )
-async def test_restart_does_not_postpone_the_next_copy(tmp_path, autojump_clock, age_s, due_s):
+async def test_restart_does_not_postpone_the_next_copy(
+    tmp_path, monkeypatch, autojump_clock, age_s, due_s
+):
     """Otherwise a node that never runs for a whole period would never make a copy."""
     process = NodeProcess.create("server", tmp_path / "home", "")
     settings = CopySettings(1, CopyPermit.sign(RECOVERY, DEVICE.public_key, "server"), "")
     copier = sender.CopySender(Mock(home=process.home), settings)
+    monkeypatch.setattr(sender, "wall_ms", lambda: round(1_000 * trio.current_time()))
     made_ms = sender.wall_ms() - 1_000 * age_s
     copier.progress = Mock(made_ms=made_ms, error="", behind_since_ms=0, notified_ms=0)
     checks_s = []
@@ -105,7 +108,7 @@ async def test_restart_does_not_postpone_the_next_copy(tmp_path, autojump_clock,
     )
     with trio.move_on_after(due_s + 310):
         await copier.run()
-    assert checks_s == pytest.approx([due_s, due_s + 300], abs=5)
+    assert checks_s == pytest.approx([due_s, due_s + 300])
 
 
 async def test_difference_is_consistent_while_the_node_writes(tmp_path, made, monkeypatch):
