@@ -85,6 +85,7 @@ def test_daily_amount_parse_round_trips_or_raises_malformed(text: str) -> None:
         "a2a:reader",
         "a2a:self/",
         "a2a:laptop/reader",
+        "a2a:@Gpu/reader",
         "a2a:did:key:zNope/reader",
         "mcp:a/b/c",
         "mcp:/b",

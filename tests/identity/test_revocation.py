@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from identity.attestation import open_revocation, seal_revocation
 from identity.envelope import Kind, seal
 from identity.errors import IdentityError, WrongAudience
+from identity.keys import twin
 from identity.trust import TrustStore
 from tests.raising import raises_malformed
 from tests.strategies import UINT_MAX, key_of, networks, nonces, sealed_fields
@@ -24,6 +25,13 @@ def test_revocation_revokes_its_signer_at_any_time(
     revoked = open_revocation(data, network=network)
     assert revoked == KEY.public_key
     assert TrustStore().add(revoked).revoke(revoked).lookup(revoked, 0) is None
+
+
+@pytest.mark.parametrize("revoked", [KEY.public_key, twin(KEY.public_key)], ids=["key", "twin"])
+def test_revocation_of_a_stranger_covers_its_key_and_no_other(revoked: bytes) -> None:
+    store = TrustStore(revoked_strangers=frozenset({revoked}))
+    assert store.is_revoked(KEY.public_key)
+    assert not store.is_revoked(key_of(2).public_key)
 
 
 def sealed(**fields: Any) -> bytes:

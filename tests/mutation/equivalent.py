@@ -364,4 +364,8 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "a batch that lost all its keys would be outside every prefix too",
     ),
+    ("identity/trust.py", "TrustStore.is_revoked", "never true"): (
+        1,
+        "empty sets contain neither key; the condition only saves time",
+    ),
 }
