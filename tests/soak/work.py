@@ -29,7 +29,7 @@ def resume_paused(mesh: Mesh) -> None:
         for restore in mesh.record.restores:
             node = mesh.nodes[restore.node]
             for task in list(tasks_of(node, "open")):
-                if task.get("is_held"):
+                if task.get("is_held") and task["direction"] == "received":
                     mesh.record.resumed.add(key_of(task["title"]))
                     node.client.call(tasks.resume, task["id"])
 
