@@ -5,7 +5,6 @@ document. It gets a new one, with only the keys that the node has checked.
 """
 
 import hashlib
-import os
 from dataclasses import dataclass
 from html import escape
 from itertools import accumulate
@@ -60,9 +59,11 @@ class BatchDelete:
         """
         sizes = accumulate(len(key.encode()) + _AROUND_KEY_BYTES for key in self.keys)
         listed = self.keys[: sum(1 for size in sizes if size <= _LISTED_BYTES_MAX)]
+        first, last = min(self.keys), max(self.keys)  # all other keys sort between these
+        shared = next((at for at, char in enumerate(first) if char != last[at]), len(first))
         return {
             "objects": len(self.keys),
-            "every key starts with": os.path.commonprefix(self.keys),  # noqa: RUF071 - not paths
+            "every key starts with": first[:shared],
             "keys not listed": len(self.keys) - len(listed),
             "first keys": list(listed),
             "body sha256": hashlib.sha256(str(self).encode()).hexdigest(),
