@@ -53,9 +53,12 @@ def test_list_names_a_failed_import_until_it_is_fixed(node, tmp_path, code, fail
 def test_dev_says_how_to_declare_an_agent(node, tmp_path, options):
     source = tmp_path / "decorated.py"
     source.write_text("import akshi\n@akshi.agent" + ANSWER)
-    refused = node.type("agents", "dev", str(source), "--once", "--check", *options)
-    assert refused.code
-    assert "remove `@akshi.agent`" in refused.out + refused.err
+    # --plain replaces the SDK's host for its whole process, so it must not run in this one.
+    command = [sys.executable, "-I", "-m", "akshi_mesh", "agents", "dev", str(source), *options]
+    command += ["--once", "--check", "--home", str(node.home)]
+    refused = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert refused.returncode
+    assert "remove `@akshi.agent`" in refused.stdout + refused.stderr
 
 
 def test_import_check_has_no_capabilities_and_does_not_blame_their_use(node, tmp_path):
