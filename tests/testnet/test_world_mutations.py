@@ -211,7 +211,7 @@ CASES: list[tuple[Break, list[int]]] = [
     (miscounted, [0]),
     (subtask_origin_not_stored, [*range(8, 35)]),
     (sent_before_flush, [2, 8]),
-    (posted_before_the_flush, [2, 8, 14]),
+    (posted_before_the_flush, [19, 20]),
     (window_never_frees, [0]),
     (replies_not_offered_again, [24]),
     (replies_mixed_up, [24]),

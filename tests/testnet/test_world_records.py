@@ -87,5 +87,12 @@ def late_patches_kept(patch: pytest.MonkeyPatch) -> None:
 )
 def test_world_notices_a_planted_bug(monkeypatch, breaking, symptom: str) -> None:
     breaking(monkeypatch)
-    with pytest.raises(PromiseBroken, match=symptom):
-        list(map(run, SEEDS))
+    others = []  # a bug may have another symptom with an earlier seed
+    for seed in SEEDS:
+        try:
+            run(seed)
+        except PromiseBroken as broken:
+            if symptom in str(broken):
+                return
+            others.append(str(broken))
+    pytest.fail(f"no world had {symptom!r}, only {others}")
