@@ -18,7 +18,7 @@ from bench.local_node import pss_mb, temporary_directory
 from testnet.processes import COMMAND, NodeProcess, agent
 
 RELEASE = "0d406cc91"  # version 0.11
-STARTS = 15
+STARTS = 45
 
 
 @dataclass(frozen=True, slots=True)
