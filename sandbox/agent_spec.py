@@ -233,7 +233,7 @@ class AgentSpec:
     builtin: str = field(default="", metadata=HASHED_IF_SET)
     #: The system prompt, up to {INSTRUCTIONS_CHARS_MAX} characters. Default: a helpful assistant
     instructions: str = field(default="", metadata=HASHED_IF_SET)
-    #: The route to use. Also for the research agent. Default: the default route
+    #: The route to use. The research agent has it too. Default: the default route
     model: str = field(default="", metadata=HASHED_IF_SET)
     #: `"local"` or an IANA name, for the dates that the model sees. It enables the [schedule
     #: tools](../howto/reminders.md), also in another agent with `inference`. `""` turns both off.
@@ -249,7 +249,7 @@ class AgentSpec:
     grant_tools: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     #: [Remember facts across
     #: conversations](../howto/assistant.md#remember-facts-across-conversations). Needs labels and
-    #: `database`. Also for your own Python agent.
+    #: `database`. Your own Python agent can use it too.
     memory: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     #: This node's user and the full devices of its group share their facts. Also for your own
     #: Python agent.

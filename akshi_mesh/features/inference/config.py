@@ -141,7 +141,7 @@ class RouteConfig:
     price_cache_write: Money | None = None
     #: Used unless the prompt specifies one. Default: the provider's
     reasoning_effort: Effort | None = None
-    #: Further prompts are queued, and their timeouts start when they are sent. Default: 2 for
+    #: More prompts are queued, and their timeouts start when they are sent. Default: 2 for
     #: ollama, 4 for llama.cpp, {BORROWED_CONCURRENCY} with `node`, else 1,024
     concurrency: Annotated[int, Between(1, CONCURRENCY_MAX)] | None = None
     #: Set to `false` if a local server [forwards prompts
