@@ -180,6 +180,7 @@ class Zygote:
         self._command = tuple(command)
         self.jail_required = jail_required
         self.has_templates = False  # whether the kernel supports them; known once it has started
+        self._launched: tuple[subprocess.Popen[bytes], socket.socket] | None = None
         self._control: socket.socket | None = None
         self._pending: dict[int, _PendingChild] = {}
         self._workers: dict[int, WorkerProcess] = {}
@@ -193,6 +194,13 @@ class Zygote:
         """All live children, including compiler processes."""
         return list(self._workers.values())
 
+    def launch(self) -> None:
+        """Start the process ahead of `run`, so that it loads wasmtime while the caller works.
+
+        If `run` is never called, the process exits with this one.
+        """
+        self._launched = self._execute()
+
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
@@ -205,7 +213,8 @@ class Zygote:
         ready_once = False
         self.is_running = True
         while True:
-            process, control = self._execute()
+            process, control = self._launched or self._execute()
+            self._launched = None
             control.setblocking(False)  # a trio socket would add a checkpoint to every call
             try:
                 why = await self._serve(control, None if ready_once else task_status)

@@ -63,6 +63,29 @@ async def test_the_zygote_inherits_neither_environment_nor_files(
     nursery.cancel_scope.cancel()
 
 
+async def test_run_uses_the_launched_process_and_replaces_it_when_it_dies(
+    nursery: trio.Nursery, tmp_path: Path, code: bytes
+) -> None:
+    pids = tmp_path / "pids"
+    pids.touch()
+    note_pid = f"import os; print(os.getpid(), file=open({str(pids)!r}, 'a'), flush=True);"
+    zygote = Zygote(command=entry(note_pid + REAL))
+    zygote.launch()
+    with trio.fail_after(30):
+        while not pids.read_text():
+            await trio.sleep(0.01)
+        await nursery.start(zygote.run)
+        (launched,) = pids.read_text().split()
+
+        os.kill(int(launched), signal.SIGKILL)
+        while len(pids.read_text().split()) < 2:
+            await trio.sleep(0.01)
+        with Memfile(code) as module:
+            async with await start_worker(zygote, module, LIMITS) as worker:
+                assert not worker.has_ended
+    nursery.cancel_scope.cancel()
+
+
 async def test_a_zygote_with_two_threads_does_not_fork(nursery: trio.Nursery, code: bytes) -> None:
     """A fork copies only one thread, but the locks of all threads."""
     two = "import threading; threading.Thread(target=threading.Event().wait, daemon=True).start();"
