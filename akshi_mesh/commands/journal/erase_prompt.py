@@ -46,7 +46,11 @@ def _confirm_on_terminal(question: str) -> bool:
 
 def note_effects(session: Session, journal: str, places: Sequence[str]) -> None:
     """Say what erasing the patches at `places` would do to their records."""
-    if places:
+    from sync.journal.erasures import ERASED_MAX
+
+    if len(places) > ERASED_MAX:
+        output.note(f"{len(places):,} entries change records, too many to show their effect")
+    elif places:
         for effect in session.call(records.erasure_effects, journal, places):
             output.note(_effect_line(effect))
 

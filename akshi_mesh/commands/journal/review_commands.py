@@ -85,9 +85,7 @@ def erase_everywhere(session: Session, review: ErasureReview, *, yes: bool) -> N
     journal = review["journal"]
     _list(session, review)
     if review["entries"] and not yes:
-        items = [item for page in _pages(session, review) for item in page]
-        patches = [item["place"] for item in items if item["entry"] and item["entry"]["record"]]
-        note_effects(session, journal, patches)
+        _note_record_effects(session, review)
         confirm_erasure(f"permanently erase {_count(review)} from {journal}?")
     if not _erase(session, review, "erased here"):
         return
@@ -115,6 +113,9 @@ def apply_waiting(session: Session, journal: str, peer: str, *, yes: bool) -> No
     if review is not None:
         _list(session, review)
     if not yes:
+        # The waiting erasures are not listed, so a preview could show values that they remove.
+        if review is not None and not own:
+            _note_record_effects(session, review)
         total = own + (review["entries"] if review else 0)
         confirm_erasure(f"permanently erase {human.plural(total, 'entry')} for {peer}?")
     count = session.call(operations.approve_erasures, journal, peer, own) if own else 0
@@ -146,11 +147,18 @@ def erase_refused(session: Session, journal: str, path: Path, *, yes: bool) -> N
         output.note(f"the archive will have {MARK} in place of the secrets that this node knows")
     _list(session, review)
     if not yes:
+        _note_record_effects(session, review)
         confirm_erasure(question)
     entries = (item["entry"] for page in _pages(session, review) for item in page)
     save_entries(session, filter(None, entries), path)
     output.note(f"saved the entries and their files to {shlex.quote(str(path))}")
     _erase(session, review, "erased", file=str(path))
+
+
+def _note_record_effects(session: Session, review: ErasureReview) -> None:
+    items = (item for page in _pages(session, review) for item in page)
+    patches = [item["place"] for item in items if item["entry"] and item["entry"]["record"]]
+    note_effects(session, review["journal"], patches)
 
 
 def _is_redacted(item: ReviewedEntry) -> bool:

@@ -10,6 +10,7 @@ import pytest
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.records import operations as records
+from sync.journal.erasures import ERASED_MAX
 from tests.akshi_mesh.features.devices.removal import remove
 from tests.akshi_mesh.features.devices.world import add_device
 from tests.promises import world
@@ -91,6 +92,7 @@ def test_the_printed_commands_undo_a_theft_on_both_sites(tmp_path):
 
             apply = hinted(erased, "--from")
             wait_until(lambda: "to erase:" in top.type(*apply).err, "the erasures")
+            assert "record 'oil' was deleted, and will come back" in top.type(*apply).err
             assert values(top, "stock") != honest
             assert "deletes record 'oil'" in top.must(*apply, "--yes").err
             assert values(top, "stock") == honest
@@ -194,6 +196,8 @@ def test_refused_saves_and_erases_only_what_the_sharer_never_had(sites, tmp_path
     depot.must("records", "update", "prices", "rice", "cents:=2")
     depot.must("records", "update", "prices", "rice", "--file", f"photo={photo}")
     wait_until(lambda: "2 entries by self" in depot.type(*erase[:4], "--output", "x").err, "both")
+    preview = depot.type(*erase[:4], "--output", "x").err
+    assert "record 'rice' will change (cents: 2 -> 1, photo: " in preview
     review = call(depot, journals.review_refused, "prices")["review"]
     with pytest.raises(BadRequest):
         call(depot, journals.erase_reviewed, review)
@@ -211,6 +215,22 @@ def test_refused_saves_and_erases_only_what_the_sharer_never_had(sites, tmp_path
     assert values(depot, "prices") == values(top, "prices") == {"rice": {"cents": 1}}
     wait_until(lambda: "prices" not in depot.peer(top.did)["refused_journals"], "no refusal")
     assert call(depot, records.list_, "prices")["notes"] == []
+
+
+def test_refused_lists_more_changes_than_it_can_preview(sites):
+    top, depot = sites
+    share("bulk", top, depot)
+    depot.must("records", "update", "bulk", "rice", "cents:=0")
+    wait_until(lambda: values(top, "bulk"), "the record")
+    top.must("journal", "share", "bulk", "--with", "depot", "--read-only")
+    for cents in range(1, ERASED_MAX + 2):
+        call(depot, records.update, "bulk", "rice", {"cents": cents})
+
+    erase = ("journal", "erase", "bulk", "--refused", "--output", "x")
+    wait_until(lambda: f"{ERASED_MAX + 1} entries by self" in depot.type(*erase).err, "all")
+    preview = depot.type(*erase).err
+    assert "too many to show their effect" in preview
+    assert "not confirmed" in preview
 
 
 @pytest.mark.parametrize(
