@@ -72,6 +72,7 @@ def node_with_tiers() -> Iterator[tuple[NodeProcess, Client, Path]]:
             for tier in (2, 3):
                 config += f'\n[[agents]]\nname = "{name}{tier}"\ntier = {tier}\n'
                 config += f'source = "{folder}"\ncommand = ["{PYTHON}", "{name}.py"]\n'
+                config += "limits.scratch_mb = 64\n"  # less than `fill_own_files` writes
         folder.chmod(0o755)
         node = NodeProcess.create("a", place / "home", config)
         node.launch()
