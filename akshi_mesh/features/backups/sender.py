@@ -247,16 +247,25 @@ class CopySender:
         self._set_progress(replace(self.progress, parts=new_parts, left_out=left_out))
 
     def _outdated_destinations(self) -> list[bytes]:
-        """Return the reachable destinations that may lack the newest copy, and are not busy."""
+        """Return the reachable destinations that may lack the newest copy.
+
+        A running transfer may carry an older copy, or use a link that was just replaced. So one
+        offer can queue behind it, and a destination is left out only if it already has that offer.
+        """
         reachable = {FOLDER_KEY, *self._node.router.is_linked}
         return [
             key
             for key in self.destinations
-            if key in reachable and key not in self._confirmed and not self._sending[key].locked()
+            if key in reachable
+            and key not in self._confirmed
+            and not self._sending[key].statistics().tasks_waiting
         ]
 
     async def _catch_up(self, key: bytes) -> None:
-        await self.send(key)
+        async with self._sending[key]:
+            if key in self._confirmed:  # by the transfer that held the lock
+                return
+            await self._send_newest(key)
         # Files may take hours, during which many copies are made. One waiter covers all of them.
         if not self._sending_files[key].statistics().tasks_waiting:
             await self.send_files(key)
@@ -303,20 +312,23 @@ class CopySender:
     async def send(self, key: bytes) -> None:
         """Send the newest copy to one destination. The outcome goes into `progress`."""
         async with self._sending[key]:
-            parts = self.progress.parts
-            if not parts:
-                return
-            before = self.state_of(key)
-            with contained("copy.failed"):
-                after = await self._send(key, parts, before)
-                if after.error and after.error != before.error:
-                    name = self.health.holder_name(key)
-                    log.warning("copy.failed", why=after.error, holder=name)
-                others = (state for state in self.progress.holders if state.key != key)
-                self._set_progress(replace(self.progress, holders=(*others, after)))
-                if not after.error and after.made_ms == self.progress.made_ms:
-                    self._confirmed.add(key)
-                self._clear_lag_if_caught_up()
+            await self._send_newest(key)
+
+    async def _send_newest(self, key: bytes) -> None:
+        parts = self.progress.parts
+        if not parts:
+            return
+        before = self.state_of(key)
+        with contained("copy.failed"):
+            after = await self._send(key, parts, before)
+            if after.error and after.error != before.error:
+                name = self.health.holder_name(key)
+                log.warning("copy.failed", why=after.error, holder=name)
+            others = (state for state in self.progress.holders if state.key != key)
+            self._set_progress(replace(self.progress, holders=(*others, after)))
+            if not after.error and after.made_ms == self.progress.made_ms:
+                self._confirmed.add(key)
+            self._clear_lag_if_caught_up()
 
     def _clear_lag_if_caught_up(self) -> None:
         progress = self.progress

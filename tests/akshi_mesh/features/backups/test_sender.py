@@ -111,6 +111,41 @@ async def test_restart_does_not_postpone_the_next_copy(
     assert checks_s == pytest.approx([due_s, due_s + 300])
 
 
+@pytest.mark.parametrize(("first_error", "expected_s"), [("the link was lost", [0, 10]), ("", [0])])
+async def test_link_that_returns_during_a_transfer_gets_the_copy_without_waiting_for_a_poll(
+    tmp_path, autojump_clock, first_error, expected_s
+):
+    """If both nodes dial, the link is replaced before the failed transfer has cleaned up."""
+    peer = b"laptop"
+    process = NodeProcess.create("server", tmp_path / "home", "")
+    settings = CopySettings(1, CopyPermit.sign(RECOVERY, DEVICE.public_key, "server"), "")
+    copier = sender.CopySender(Mock(home=process.home, router=Mock(is_linked={peer})), settings)
+    copier.progress = replace(copier.progress, parts=(MadePart(b"full", 9, sender.wall_ms()),))
+    copier.destinations = [peer]
+    copier._find_destinations = AsyncMock()
+    copier.send_files = AsyncMock()
+    began_s = trio.current_time()
+    attempts_s = []
+
+    async def send(key, parts, before):
+        attempts_s.append(trio.current_time() - began_s)
+        await trio.sleep(10)
+        if first_error and len(attempts_s) == 1:
+            return replace(before, error=first_error)
+        return HolderState(key, parts[-1].made_ms)
+
+    copier._send = send
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(copier.run)
+        for _ in range(3):
+            await trio.sleep(3)
+            copier.link_up(peer)
+        await trio.sleep(100)
+        copier.stop()
+    assert attempts_s == pytest.approx(expected_s)
+    assert copier.progress.off_machine_ms == copier.progress.made_ms
+
+
 async def test_difference_is_consistent_while_the_node_writes(tmp_path, made, monkeypatch):
     run_packer = making._run_packer
 
