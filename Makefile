@@ -165,7 +165,7 @@ test-month: $(DEV) ## run the field stations unattended for a simulated month (2
 test-photos: $(DEV) ## send a week of photos (1.2 GB) through cuts and kills
 	$(BIN)/python -m pytest --slow night tests/stories/test_offline_photos.py -k 300
 
-# Uses about one core, and downloads psycopg. For a short trial: make test-soak MINUTES=2 SEED=7.
+# Needs two idle cores, and downloads psycopg. For a short trial: make test-soak MINUTES=2 SEED=7.
 test-soak: $(DEV) $(NATS_NEWEST) postgres ## run varied work on four nodes under faults, and check that nothing is lost (30 minutes)
 	$(BIN)/python -m tests.soak --minutes $(MINUTES) --seed $(SEED)
 

@@ -31,6 +31,7 @@ from tests.soak.work import BATCH_JOBS, resume_paused
 SEARCHED_ENTRIES = 50
 REPEATED = "tasks that ran again, having first run after the copy"
 REMAILED = "finished tasks that ran again from unread mail, having first run after the copy"
+RESENT = "finished tasks that ran again, being sent again by a sender that was restored later"
 RECONSUMED = "entries consumed again, having first been consumed while the copy was made"
 FORGOTTEN = "tasks that completed, but that their sender's copy is too old to list"
 UNSENT = "tasks lost with a disk, stored after its copy and before any delivery"
@@ -94,6 +95,7 @@ class Checks:
             (
                 REPEATED,
                 REMAILED,
+                RESENT,
                 RECONSUMED,
                 FORGOTTEN,
                 UNSENT,
@@ -298,5 +300,17 @@ class Checks:
             self.allowed[REPEATED] += 1
         elif may_repeat and any(key in restore.unread for restore in restores):
             self.allowed[REMAILED] += 1
+        elif may_repeat and any(self._is_resent(key, restore, at_ms) for restore in restores):
+            self.allowed[RESENT] += 1
         else:
             yield f"{key} ran {len(runs)} times: {runs}"
+
+    def _is_resent(self, key: str, of_receiver: Restore, ran_again_ms: int) -> bool:
+        """Return whether the sender's restore brought back a task that the receiver had lost."""
+        task = self._record.tasks.get(key)
+        return task is not None and any(
+            restore.node == task.node
+            and of_receiver.lost_ms < restore.lost_ms < ran_again_ms
+            and (task.confirmed_ms or 0) <= restore.copied_ms
+            for restore in self._record.restores
+        )

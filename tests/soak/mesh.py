@@ -81,10 +81,15 @@ def answer(task):
 
 def wait_until(check: Callable[[], object], what: str) -> None:
     deadline_s = time.monotonic() + TIMEOUT_S
-    while not check():
+    while True:
+        began_s = time.monotonic()
+        if check():
+            return
         if time.monotonic() > deadline_s:
             raise TimeoutError(f"waited {TIMEOUT_S:g} s for {what}")
-        time.sleep(1)
+        # Some checks read whole journals. Without a longer pause, they would keep the nodes from
+        # doing the work that they wait for.
+        time.sleep(max(1, time.monotonic() - began_s))
 
 
 def run(

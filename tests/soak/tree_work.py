@@ -10,7 +10,7 @@ from testnet.processes import NodeProcess
 from tests.soak.mesh import DEVICES, run_when_up, wait_until
 from tests.soak.orders import client_of
 from tests.soak.record import TOP, Transfer, now_ms
-from tests.soak.tree import SHELVES, counted_on
+from tests.soak.tree import SHELVES, transfer_key
 from tests.soak.work import ERASURES_MAX, NODE_DOWN, User
 
 SHELF_COUNT = 20
@@ -87,12 +87,16 @@ class TreeUser(User):
     def _remove(
         self, till: NodeProcess, remover: NodeProcess, last_honest: str, first_forged: str
     ) -> None:
-        def has_spread() -> bool:
-            with contextlib.suppress(*NODE_DOWN):
-                devices = (self._mesh.nodes[name] for name in DEVICES)
-                is_at_top = first_forged in counted_on(self._mesh.top)
-                return is_at_top and any(first_forged in counted_on(device) for device in devices)
+        shelf = self._record.transfers[first_forged].shelf
+
+        def counts_on(node: NodeProcess) -> bool:
+            with contextlib.suppress(*NODE_DOWN), client_of(node) as client:
+                return first_forged in map(transfer_key, client.records(SHELVES).history(shelf))
             return False
+
+        def has_spread() -> bool:
+            devices = (self._mesh.nodes[name] for name in DEVICES)
+            return counts_on(self._mesh.top) and any(map(counts_on, devices))
 
         wait_until(has_spread, f"{first_forged} to spread")
         self._record.forgeries_seen.add(first_forged)
