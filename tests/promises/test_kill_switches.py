@@ -48,6 +48,22 @@ def hang(self):
 TrustService.listed = hang
 main()
 """
+# An `akshi-node` whose event loop keeps running, but whose shutdown is slow, as on a busy machine.
+SLOW_SHUTDOWN = """
+import sys, trio
+from akshi_mesh.features.node.shutdown import NodeShutdown
+from akshi_mesh.program.main import main
+
+stop_gracefully = NodeShutdown.stop_gracefully
+
+async def stop_slowly(self):
+    await stop_gracefully(self)
+    await trio.sleep({delay_s})
+
+NodeShutdown.stop_gracefully = stop_slowly
+node.CLOSING_S = {closing_s}
+sys.exit(main())
+"""
 REAL_GRACE = """
 from akshi_mesh import node
 node.ShutdownWatchdog.__init__.__kwdefaults__["grace_s"] = node.GRACE_S
@@ -133,6 +149,25 @@ def test_sigterm_kills_node_whose_event_loop_hangs(host: Node) -> None:
         processes = family(host)
         os.kill(host.pid, signal.SIGTERM)
         assert_gone(processes)
+
+
+@pytest.mark.parametrize(
+    ("delay_s", "closing_s", "signals", "exit_code"),
+    [(3, 60, 1, 0), (3_600, 1, 1, -signal.SIGKILL), (3_600, 3_600, 2, -signal.SIGKILL)],
+    ids=["finishes", "too slow", "second signal"],
+)
+def test_sigterm_waits_for_a_slow_shutdown_within_a_limit(
+    host, delay_s, closing_s, signals, exit_code
+):
+    program = REAL_GRACE + SLOW_SHUTDOWN.format(delay_s=delay_s, closing_s=closing_s)
+    host.process.command = (sys.executable, "-c", program)
+    host.start()
+    before = len(host.events("node.signalled"))
+    os.kill(host.pid, signal.SIGTERM)
+    if signals == 2:
+        world.wait_until(lambda: len(host.events("node.signalled")) > before, "the first signal")
+        os.kill(host.pid, signal.SIGTERM)
+    assert host.process.process.wait(world.WAIT_S) == exit_code
 
 
 def test_interrupted_payment_counts_after_the_next_start(host: Node, server: Server) -> None:
