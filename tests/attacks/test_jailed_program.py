@@ -233,15 +233,20 @@ async def test_network_access_allows_no_other_socket_family(
             assert nothing(await attack(way, policy("reach api", path, "x", network=True)))
 
 
+async def sleeping_process(**options):
+    """Start it in a thread, because changing the user forks this process, which may be large."""
+    command = [SYSTEM_PYTHON, "-c", "import time; time.sleep(600)"]
+    return await trio.to_thread.run_sync(lambda: subprocess.Popen(command, **options))
+
+
 async def test_jailed_program_cannot_reach_other_processes(
     way: tuple[tuple[str, ...], Level], attacker_id: int
 ) -> None:
     """The targets are the node, and an agent of the same user with an open channel."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        command = [SYSTEM_PYTHON, "-c", "import time; time.sleep(600)"]
         options = {"user": attacker_id, "group": attacker_id, "extra_groups": []} if IS_ROOT else {}
-        neighbour = subprocess.Popen(command, pass_fds=[theirs.fileno()], **options)  # type: ignore[call-overload]
+        neighbour = await sleeping_process(pass_fds=[theirs.fileno()], **options)
         try:
             told = policy("other processes", [os.getpid(), neighbour.pid])
             assert nothing(await attack(way, told))
@@ -257,8 +262,7 @@ async def test_jailed_program_cannot_reach_other_processes(
 async def test_jailed_program_lowers_only_its_own_priority() -> None:
     """The user has no other process than the neighbor, so a failure harms nothing else."""
     user = 54_321
-    command = [SYSTEM_PYTHON, "-c", "import time; time.sleep(600)"]
-    with subprocess.Popen(command, user=user, group=user, extra_groups=[]) as neighbor:
+    with await sleeping_process(user=user, group=user, extra_groups=[]) as neighbor:
         try:
             before = os.getpriority(os.PRIO_PROCESS, neighbor.pid)
             found = await attack((launcher_as(user), "no-namespaces"), policy("priorities"))
