@@ -247,7 +247,7 @@ class CopySender:
         self._set_progress(replace(self.progress, parts=new_parts, left_out=left_out))
 
     def _outdated_destinations(self) -> list[bytes]:
-        """Return the reachable destinations that may lack the newest copy.
+        """Return the reachable destinations that may not have the newest copy.
 
         A running transfer may carry an older copy, or use a link that was just replaced. So one
         offer can queue behind it, and a destination is left out only if it already has that offer.
