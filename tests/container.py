@@ -120,7 +120,8 @@ def copy(words: list[str], stage: Stage, stages: dict[str, Stage]) -> None:
 
 def extend_shutdown_timeout(image: Stage) -> None:
     """Give the installed node enough time to shut down gracefully, as tests/patient.py does."""
-    (module,) = image.root.glob("opt/akshi/lib/python*/site-packages/akshi_mesh/node.py")
+    (package,) = image.root.glob("opt/akshi/lib/python*/site-packages/akshi_mesh")
+    module = package / "process" / "shutdown_watchdog.py"
     text, count = re.subn(r"(?m)^GRACE_S = [\d.]+", "GRACE_S = 20.0", module.read_text())
     assert count == 1
     module.write_text(text)

@@ -19,7 +19,7 @@ def extend_shutdown_timeout() -> None:
     """Give this process's node enough time to shut down gracefully."""
     with lean_imports("rich", "h2"):
         from akshi_mesh.features.node import service
-        from akshi_mesh.node import ShutdownWatchdog
+        from akshi_mesh.process.shutdown_watchdog import ShutdownWatchdog
         from akshi_mesh.storage import page_upkeep
 
     ShutdownWatchdog.__init__.__kwdefaults__["grace_s"] = END_S

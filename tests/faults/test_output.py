@@ -15,8 +15,8 @@ import pytest
 
 from akshi_mesh.client import Client, NoNode
 from akshi_mesh.features.node import operations as node_api
-from akshi_mesh.node import GRACE_S
 from akshi_mesh.process.queued_stream import BLOCKED_S
+from akshi_mesh.process.shutdown_watchdog import GRACE_S
 from testnet.processes import COMMAND, NodeProcess
 from tests.forks import Fork
 from tests.patient import PATIENT

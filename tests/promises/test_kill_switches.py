@@ -61,12 +61,12 @@ async def stop_slowly(self):
     await trio.sleep({delay_s})
 
 NodeShutdown.stop_gracefully = stop_slowly
-node.CLOSING_S = {closing_s}
+shutdown_watchdog.CLOSING_S = {closing_s}
 sys.exit(main())
 """
 REAL_GRACE = """
-from akshi_mesh import node
-node.ShutdownWatchdog.__init__.__kwdefaults__["grace_s"] = node.GRACE_S
+from akshi_mesh.process import shutdown_watchdog
+shutdown_watchdog.ShutdownWatchdog.__init__.__kwdefaults__["grace_s"] = shutdown_watchdog.GRACE_S
 """
 
 

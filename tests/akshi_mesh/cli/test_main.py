@@ -109,7 +109,7 @@ def test_error_in_a_nursery_is_unwrapped(
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_node_exits_cleanly_on_signal(home: Home, number: signal.Signals) -> None:
     """Ctrl-C exits with 130 and SIGTERM with 0. Neither prints a traceback."""
-    patient = "from akshi_mesh.node import ShutdownWatchdog as W\n"
+    patient = "from akshi_mesh.process.shutdown_watchdog import ShutdownWatchdog as W\n"
     patient += "W.__init__.__kwdefaults__['grace_s'] = 60"
     command = [*machines.command(patient), "run", "--listen", "off", "--home", str(home.path)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as child:

@@ -25,7 +25,7 @@ SHORT_S = 0.3
 _PROGRAM = """
 import select, sys, threading, time
 import trio
-from akshi_mesh.node import ShutdownWatchdog
+from akshi_mesh.process.shutdown_watchdog import ShutdownWatchdog
 
 watchman = ShutdownWatchdog(grace_s={grace_s})
 print("starts", flush=True)
