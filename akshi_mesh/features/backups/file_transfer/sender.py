@@ -32,6 +32,8 @@ from akshi_mesh.features.backups.stream_io import (
 )
 from akshi_mesh.transport.streams.errors import StreamReset
 from akshi_mesh.transport.streams.stream import LinkStream
+from sync.journal.tables.file_uploads import staged_uploads
+from sync.journal.tables.files import FileTable
 from sync.metering import METERED
 
 if TYPE_CHECKING:
@@ -96,6 +98,7 @@ class OutgoingFiles:
     async def _send_file(self, stream: LinkStream, file: SealedFile, start: int) -> None:
         source = await trio.to_thread.run_sync(self._open, file)
         if source is None:
+            self._leave_out(file)
             await send_in_time(stream, NO)
             return
         with source:
@@ -111,7 +114,8 @@ class OutgoingFiles:
         in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)  # a mount may hang
         held, plan = await in_thread(self._plan_folder, folder)
         for file, _ in self._accept(plan):
-            await in_thread(self._write_file, held, file)
+            if not await in_thread(self._write_file, held, file):
+                self._leave_out(file)
         self.unsent = 0
 
     def _plan_folder(self, folder: Path) -> tuple[SealedFileStore, FilePlan]:
@@ -121,13 +125,16 @@ class OutgoingFiles:
             save_list(copy, self._listed.encoded)
         return held, held.plan(self._listed.files, quota_bytes=None)
 
-    def _write_file(self, held: SealedFileStore, file: SealedFile) -> None:
-        """Write `file` in one pass, because a cloud drive cannot append."""
-        if source := self._open(file):
-            with source, held.open_partial(file, 0) as target:
-                for offset in file.offsets():
-                    held.append(target, file.seal(source, offset, self._permit))
-            held.publish(file)
+    def _write_file(self, held: SealedFileStore, file: SealedFile) -> bool:
+        """Write `file` in one pass, because a cloud drive cannot append. False if unreadable."""
+        source = self._open(file)
+        if source is None:
+            return False
+        with source, held.open_partial(file, 0) as target:
+            for offset in file.offsets():
+                held.append(target, file.seal(source, offset, self._permit))
+        held.publish(file)
+        return True
 
     def _accept(self, plan: FilePlan) -> list[tuple[SealedFile, int]]:
         self.left_out.update({OVER_QUOTA: plan.over_quota, DISK_FULL: plan.over_disk})
@@ -137,7 +144,7 @@ class OutgoingFiles:
         return [(self._listed.files[index], start) for index, start in plan.wanted]
 
     def _open(self, file: SealedFile) -> IO[bytes] | None:
-        """Open a sound source of `file`, or count it as left out. This blocks.
+        """Open a sound source of `file`, if there is one. This blocks.
 
         A holder keeps the first content that it gets under an ID, so it must be the right one.
         """
@@ -148,6 +155,15 @@ class OutgoingFiles:
                     if hashlib.file_digest(source, "sha256").hexdigest() == stored.sha256:
                         stack.pop_all()
                         return source
-        self.left_out[UNREADABLE] += 1
-        self.unsent -= 1
         return None
+
+    def _leave_out(self, file: SealedFile) -> None:
+        """Count an unreadable file, unless the node has erased or moved it since the copy."""
+        self.unsent -= 1
+        database = self._node.database
+        staged = {name for name, _, _ in staged_uploads(database)}
+        for stored in self._listed.sources[file]:
+            row = FileTable(database).named(stored.name)
+            if stored.name in staged or (row and row.is_held):
+                self.left_out[UNREADABLE] += 1
+                return

@@ -5,8 +5,10 @@ import shutil
 from pathlib import Path
 
 import pytest
+import trio
 
 from akshi_mesh.features.backups import operations
+from akshi_mesh.features.backups.file_transfer import delivery
 from akshi_mesh.features.backups.sealed_files.segments import SEGMENT_BYTES
 from akshi_mesh.features.journal import operations as journal
 from tests.akshi_mesh.features.backups.copying import copying
@@ -137,6 +139,27 @@ async def test_owner_is_told_once_that_files_are_missing(tmp_path):
                 path.write_bytes(b"rust")
             await node.call(operations.copy)
     assert ["lacks 1 file" in sentence for sentence in told] == [True]
+
+
+async def test_file_that_is_erased_before_it_is_sent_is_not_reported(tmp_path, monkeypatch):
+    told = []
+    deliver_files = delivery.deliver_files
+    async with copying(tmp_path) as (node, _):
+        node.notify.announce_problem = lambda _who, sentence: told.append(sentence)
+        upload = await node.files.receive("", "notes", chunks_of(b"roof"), size_bytes=None)
+        written = await node.call(journal.append, "notes", "", files=[source_of(upload)])
+
+        async def erase_and_deliver(*arguments):
+            await node.call(journal.erase, "notes", [written["place"]])
+            with trio.fail_after(20):
+                while any(map(Path.is_file, node.home.files_path.rglob("*"))):
+                    await trio.sleep(0.05)
+            return await deliver_files(*arguments)
+
+        monkeypatch.setattr(delivery, "deliver_files", erase_and_deliver)
+        (delivered,) = (await node.call(operations.copy)).deliveries
+    assert (delivered.has_copy, delivered.files_missing, told) == (True, 0, [])
+    assert sealed_files(tmp_path / "usb") == []
 
 
 def test_damaged_file_is_reported_and_not_sealed(directory):
