@@ -8,6 +8,8 @@ from pathlib import Path
 
 import trio
 
+from akshi_mesh import node
+from akshi_mesh.features.secrets.known import open_secrets
 from akshi_mesh.node_services import NodeServices
 from akshi_mesh.process import restart
 from akshi_mesh.program.main import main
@@ -43,9 +45,16 @@ def flush(descriptor, **_):
         raise OSError(errno.EIO, "Input/output error")
 
 
+def open_secrets_or_fail(*args):
+    if is_triggered("failed-start"):
+        raise OSError(errno.EIO, "Input/output error")
+    return open_secrets(*args)
+
+
 if __name__ == "__main__":
     connect = NodeServices.connect
     NodeServices.connect = lambda services: [*connect(services), fail, hang_in_cleanup]
     database.flush_to_disk = flush
+    node.open_secrets = open_secrets_or_fail
     restart.FIRST_DELAY_S = restart.DELAY_S_MAX = 600 if is_triggered("long-delay") else 0.01
     sys.exit(main())

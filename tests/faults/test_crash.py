@@ -15,6 +15,7 @@ from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.trust import operations as trust
 from testnet.processes import COMMAND, NodeProcess
 from tests import forks
+from tests.promises.world import children
 from tests.strategies import key_of
 from tests.testnet.pair import wait_until
 
@@ -79,3 +80,14 @@ def test_a_detached_node_restarts_after_crashes_until_it_is_stopped(node):
     assert holder.is_running
     assert command(node, "stop").returncode == 0
     assert not holder.is_running
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_a_failed_restart_leaves_no_zombie_zygote(node):
+    """The node keeps its pid across restarts, so it also keeps any child that it has not reaped."""
+    home = node.home
+    home.databases_path.mkdir(exist_ok=True)  # the next start needs a zygote
+    (home.path / "failed-start").touch()
+    (home.path / "bug").touch()
+    wait_until(lambda: has_recovered_from(node, "Input/output error"), LIMIT_S, "second restart")
+    assert len(children(home.lock_holder().pid)) == 1

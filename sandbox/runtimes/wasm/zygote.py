@@ -197,9 +197,18 @@ class Zygote:
     def launch(self) -> None:
         """Start the process ahead of `run`, so that it loads wasmtime while the caller works.
 
-        If `run` is never called, the process exits with this one.
+        If `run` may never be called, call `close` afterwards.
         """
         self._launched = self._execute()
+
+    def close(self) -> None:
+        """Kill and reap a launched process that `run` has not taken over."""
+        if self._launched is not None:
+            process, control = self._launched
+            self._launched = None
+            control.close()
+            process.kill()
+            process.wait()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
