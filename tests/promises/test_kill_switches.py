@@ -64,6 +64,25 @@ NodeShutdown.stop_gracefully = stop_slowly
 shutdown_watchdog.CLOSING_S = {closing_s}
 sys.exit(main())
 """
+# An `akshi-node` with a service that takes longer than the grace period to clean up.
+SLOW_CLEANUP = """
+import sys, trio
+from akshi_mesh.node_services import NodeServices
+from akshi_mesh.program.main import main
+
+async def clean_up_slowly(task_status):
+    task_status.started()
+    try:
+        await trio.sleep_forever()
+    finally:
+        with trio.CancelScope(shield=True):
+            await trio.sleep(3)
+
+connect = NodeServices.connect
+NodeServices.connect = lambda services: [*connect(services), clean_up_slowly]
+shutdown_watchdog.CLOSING_S = 60
+sys.exit(main())
+"""
 REAL_GRACE = """
 from akshi_mesh.process import shutdown_watchdog
 shutdown_watchdog.ShutdownWatchdog.__init__.__kwdefaults__["grace_s"] = shutdown_watchdog.GRACE_S
@@ -168,6 +187,13 @@ def test_sigterm_waits_for_a_slow_shutdown_within_a_limit(
         world.wait_until(lambda: len(host.events("node.signalled")) > before, "the first signal")
         os.kill(host.pid, signal.SIGTERM)
     assert host.process.process.wait(world.WAIT_S) == exit_code
+
+
+def test_sigterm_waits_for_a_service_that_cleans_up_slowly(host: Node) -> None:
+    host.process.command = (sys.executable, "-c", REAL_GRACE + SLOW_CLEANUP)
+    host.start()
+    os.kill(host.pid, signal.SIGTERM)
+    assert host.process.process.wait(world.WAIT_S) == 0
 
 
 def test_interrupted_payment_counts_after_the_next_start(host: Node, server: Server) -> None:

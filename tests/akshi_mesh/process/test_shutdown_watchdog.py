@@ -208,6 +208,23 @@ def test_second_signal_cuts_extended_grace_period_short() -> None:
         assert end_of(process) == (-signal.SIGKILL, "")
 
 
+def test_drain_does_not_use_up_the_extra_time_for_a_busy_machine() -> None:
+    first = f"""
+from akshi_mesh.process import shutdown_watchdog
+shutdown_watchdog.CLOSING_S = shutdown_watchdog.HEARTBEAT_S
+
+async def drain():
+    watchman.arm({NEVER_S})
+    with trio.move_on_after({SHORT_S}):
+        await watchman.postpone_while_responsive()
+        print("used up", flush=True)
+    print("drained", flush=True)
+"""
+    with program("await drain()", first=first) as process:
+        assert process.stdout is not None
+        assert process.stdout.readline() == b"drained\n"
+
+
 def test_signal_before_the_loop_ends_the_process() -> None:
     with program(first="time.sleep(60)", line="starts") as process:
         code, _ = end_of(process)
