@@ -111,9 +111,13 @@ async def test_restart_does_not_postpone_the_next_copy(
     assert checks_s == pytest.approx([due_s, due_s + 300])
 
 
-@pytest.mark.parametrize(("first_error", "expected_s"), [("the link was lost", [0, 10]), ("", [0])])
+@pytest.mark.parametrize(
+    ("failures", "expected_s"),
+    [(0, [0]), (1, [0, 10]), (9, [0, 10])],
+    ids=["delivered", "delivered on the new link", "only one offer queues"],
+)
 async def test_link_that_returns_during_a_transfer_gets_the_copy_without_waiting_for_a_poll(
-    tmp_path, autojump_clock, first_error, expected_s
+    tmp_path, autojump_clock, failures, expected_s
 ):
     """If both nodes dial, the link is replaced before the failed transfer has cleaned up."""
     peer = b"laptop"
@@ -130,8 +134,8 @@ async def test_link_that_returns_during_a_transfer_gets_the_copy_without_waiting
     async def send(key, parts, before):
         attempts_s.append(trio.current_time() - began_s)
         await trio.sleep(10)
-        if first_error and len(attempts_s) == 1:
-            return replace(before, error=first_error)
+        if len(attempts_s) <= failures:
+            return replace(before, error="the link was lost")
         return HolderState(key, parts[-1].made_ms)
 
     copier._send = send
@@ -143,7 +147,8 @@ async def test_link_that_returns_during_a_transfer_gets_the_copy_without_waiting
         await trio.sleep(100)
         copier.stop()
     assert attempts_s == pytest.approx(expected_s)
-    assert copier.progress.off_machine_ms == copier.progress.made_ms
+    is_delivered = copier.progress.off_machine_ms == copier.progress.made_ms
+    assert is_delivered == (failures < len(expected_s))
 
 
 async def test_difference_is_consistent_while_the_node_writes(tmp_path, made, monkeypatch):
