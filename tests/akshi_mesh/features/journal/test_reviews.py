@@ -4,13 +4,14 @@ import hashlib
 import json
 import shlex
 import tarfile
+from contextlib import suppress
 
 import pytest
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.records import operations as records
-from sync.journal.erasures import ERASED_MAX
+from sync.journal.erasures import DAILY_MAX, ERASED_MAX
 from tests.akshi_mesh.features.devices.removal import remove
 from tests.akshi_mesh.features.devices.world import add_device
 from tests.promises import world
@@ -179,6 +180,36 @@ def test_others_applies_only_what_it_listed_and_only_for_a_writer(sites):
     with pytest.raises(Denied):
         call(top, journals.review_erasures_of_others, "mixed", "depot")
     assert texts(top, "mixed") == ["b", "c"]
+
+
+def test_from_shows_no_effect_on_records_while_unlisted_erasures_wait():
+    """The preview would ignore those erasures, and so could promise a value that they remove."""
+    with world.directory() as parent:
+        top, depot = (world.node(parent, name) for name in ("top", "depot"))
+        with world.running(top, depot):
+            top.trust(depot, "journal:stock")
+            depot.trust(top, "journal:stock")
+            top.must("records", "update", "stock", "rice", "count:=95")
+            wait_until(lambda: values(depot, "stock"), "the record")
+            listing = ("journal", "read", "stock", "--author", "top", "--by-arrival", "--json")
+            (patch,) = depot.must(*listing).objects
+            depot.must("journal", "erase", "stock", patch["place"], "--everywhere", "--yes")
+            preview = ("journal", "erase", "stock", "--from", "depot")
+            wait_until(lambda: "will be gone" in top.type(*preview).err, "the effect")
+
+            ids = write(depot, "stock", *map(str, range(DAILY_MAX + 1)))
+            writers = ("journal", "writers", "stock")
+            wait_until(lambda: f"{len(ids)} entries" in top.must(*writers).out, "the entries")
+            depot.must("journal", "erase", "stock", *ids, "--yes")
+
+            def has_waiting_erasures():
+                with suppress(NotFound):
+                    return call(top, journals.waiting_erasures, "stock", "depot")
+
+            wait_until(has_waiting_erasures, "the daily limit")
+            shown = top.type(*preview).err
+            assert "to erase:" in shown
+            assert "will be gone" not in shown
 
 
 def test_refused_saves_and_erases_only_what_the_sharer_never_had(sites, tmp_path):
