@@ -7,7 +7,7 @@
 
 A responsive event loop extends the deadline by calling `arm` with the time that it needs to drain
 (`features/node/shutdown.py`), and after a signal by up to CLOSING_S more. Another signal brings
-back the short deadline.
+back the short deadline, unless the services are already closing.
 
 SIGHUP reloads the configuration, or stops the node if its terminal has closed. SIGTERM and SIGHUP
 are blocked in every thread and received by the watchdog, so they are handled even while the event
