@@ -21,7 +21,7 @@ from sandbox.audit import RECORDS_PER_S, AuditEvent, AuditRecord
 from sandbox.errors import REJECTED_CODE, AuditUnavailable, Fault, FaultCode
 from sandbox.hostcall import AttemptLimits
 from sandbox.pacing import alarm
-from sandbox.ports import AttemptFailed, Outcome, TaskRun
+from sandbox.ports import AttemptCompleted, AttemptFailed, Outcome, TaskRun
 from sandbox.rules import data_folders, postgres_grants
 from sandbox.rules.postgres_admission import USE_FUNCTION
 
@@ -173,7 +173,8 @@ def _ended_early(
     Its own outcome could deny what an earlier attempt did, as in "too late" for a booked order.
     """
     context = session.attempt.context
-    if context.is_cancelled or not _has_ended_itself(session):
+    is_own = isinstance(outcome, AttemptCompleted) or _has_ended_itself(session)
+    if context.is_cancelled or not is_own:
         return None
     is_rejection = isinstance(outcome, AttemptFailed) and outcome.code == REJECTED_CODE
     if not (context.steps.has_skipped or (is_rejection and context.answers.has_unrepeated())):

@@ -74,6 +74,13 @@ class KillReason(StrEnum):
     RESTARTED = "restarted"
 
 
+# After these kills, the task gets another attempt.
+_INTERRUPTIONS = {
+    KillReason.NODE_STOPS: "the node is stopping",
+    KillReason.RESTARTED: "the agent was restarted",
+}
+
+
 @dataclass(frozen=True, slots=True)
 class WorkerBroken:
     """The worker itself failed: it violated its jail, crashed, or was killed externally."""
@@ -179,6 +186,9 @@ class WorkerSession(Generic[AnswererT]):
         """Run the task and return its outcome. After `WorkerBroken`, the worker is dead."""
         try:
             outcome = await self._serve_worker(limits)
+            # The error may come from the kill, which aborts the task's calls. A replay will tell.
+            if isinstance(outcome, AttemptFailed) and self.kill_reason in _INTERRUPTIONS:
+                return AttemptInterrupted(_INTERRUPTIONS[self.kill_reason])
             self.is_reusable = not isinstance(outcome, WorkerBroken | AttemptParked)
             return outcome
         except Nondeterministic as broken:
@@ -339,10 +349,8 @@ class WorkerSession(Generic[AnswererT]):
                 return None
             case KillReason.CANCELLED:
                 return AttemptCancelled()
-            case KillReason.NODE_STOPS:
-                return AttemptInterrupted("the node is stopping")
-            case KillReason.RESTARTED:
-                return AttemptInterrupted("the agent was restarted")
+            case KillReason.NODE_STOPS | KillReason.RESTARTED:
+                return AttemptInterrupted(_INTERRUPTIONS[self.kill_reason])
             case KillReason.AGENT_STOPPED:
                 return AttemptFailed("agent-stopped", "the agent was stopped")
             case KillReason.TIMEOUT:

@@ -1,4 +1,4 @@
-"""A task with a mount runs only once the audit log has its record."""
+"""What the guard of mounts and databases does before and after a task runs."""
 
 from unittest.mock import AsyncMock, Mock
 
@@ -7,7 +7,9 @@ import trio
 from akshi_mesh.authoring.specs import spec_of, with_mounts
 from akshi_mesh.config.limits import with_default_limits
 from sandbox.agents.data_guard import DataGuard
+from sandbox.agents.worker_session import KillReason
 from sandbox.errors import AuditUnavailable
+from sandbox.ports import AttemptCompleted
 
 
 def test_task_does_not_run_while_the_audit_log_is_unavailable(tmp_path):
@@ -30,3 +32,16 @@ def test_task_does_not_run_while_the_audit_log_is_unavailable(tmp_path):
     session.outcome.assert_not_called()
     assert failure.code == "unavailable"  # which the node retries
     assert trio.run(guard.outcome, session, Mock()) is session.outcome.return_value
+
+
+def test_answer_that_crosses_a_shutdown_still_fails_if_it_skipped_a_step():
+    answer = AttemptCompleted('[{"text":"too late"}]')
+    session = Mock(outcome=AsyncMock(return_value=answer), kill_reason=KillReason.NODE_STOPS)
+    context = session.attempt.context
+    context.is_cancelled = context.agent.uses_runner = False
+    context.steps = Mock(has_skipped=True, has_crashed=False, failure_note=str)
+    guard = DataGuard(Mock(), Mock(), mounts=())
+    assert trio.run(guard.outcome, session, Mock()).code == "nondeterministic"
+
+    context.steps.has_skipped = False
+    assert trio.run(guard.outcome, session, Mock()) == answer

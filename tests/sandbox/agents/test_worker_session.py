@@ -160,6 +160,17 @@ async def test_first_reason_to_end_a_worker_is_reported(
     assert await played.outcome() == outcome
 
 
+@pytest.mark.parametrize("reason", [KillReason.NODE_STOPS, KillReason.RESTARTED])
+async def test_error_that_crosses_a_shutdown_is_left_to_the_next_attempt(reason):
+    played = ScriptedSession(GuestReturned(False, "not approved", 1))
+    played.session.end(reason)
+    assert isinstance(await played.outcome(), AttemptInterrupted)
+
+    played = ScriptedSession(GuestReturned(True, '[{"text":"booked"}]', 1))
+    played.session.end(reason)
+    assert await played.outcome() == AttemptCompleted('[{"text":"booked"}]')
+
+
 async def test_error_of_a_cancelled_guest_is_reported_as_cancelled() -> None:
     played = ScriptedSession(GuestReturned(False, "I was told to", 1))
     played.attempt.cancel(grace_s=1)
