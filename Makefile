@@ -1,4 +1,4 @@
-# Run `make help` to list the targets. You need make and python3 (3.11 to 3.15, with venv).
+# Run `make help` to list the targets. You need make and python3 (3.14 or 3.15, with venv).
 # Everything else is pinned in requirements.lock and tests/locks/.
 PYTHON ?= python3
 VENV := .venv
@@ -71,12 +71,12 @@ docs-serve: docs ## build the manual, and serve it at http://127.0.0.1:8000
 	$(BIN)/python -m http.server --bind 127.0.0.1 --directory build/site $(or $(PORT),8000)
 
 lock: $(DEV) ## regenerate the lock files from pyproject.toml
-	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build pyproject.toml -o requirements.lock
-	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build --group dev --extra anywhere --extra deltachat --extra keyring pyproject.toml -o tests/locks/dev.lock
-	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group agents -o tests/locks/agents.lock
-	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group frameworks -o tests/locks/frameworks.lock
-	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group strands -o tests/locks/strands.lock
-	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group a2a-0-3 -o tests/locks/a2a-0.3.lock
+	$(BIN)/uv pip compile -q --universal --python-version 3.14 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build pyproject.toml -o requirements.lock
+	$(BIN)/uv pip compile -q --universal --python-version 3.14 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build --group dev --extra anywhere --extra deltachat --extra keyring pyproject.toml -o tests/locks/dev.lock
+	$(BIN)/uv pip compile -q --universal --python-version 3.14 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group agents -o tests/locks/agents.lock
+	$(BIN)/uv pip compile -q --universal --python-version 3.14 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group frameworks -o tests/locks/frameworks.lock
+	$(BIN)/uv pip compile -q --universal --python-version 3.14 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group strands -o tests/locks/strands.lock
+	$(BIN)/uv pip compile -q --universal --python-version 3.14 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group a2a-0-3 -o tests/locks/a2a-0.3.lock
 
 # The image goes into the user's cache. Modules are compiled first, because a guest cannot save bytecode.
 microvm: $(RUNTIME) ## install QEMU, and build the microVM image for tier 3 agents
@@ -239,8 +239,7 @@ endif
 $(VENV)/bin/python:
 	$(PYTHON) -m venv $(VENV)
 
-# A lock is complete, so pip need not resolve. Without --no-deps, the pip of Debian 12 looks up a
-# dependency with an extra in the index, and fails as soon as a newer release than the pin exists.
+# A lock is complete, so pip need not resolve.
 $(RUNTIME): requirements.lock pyproject.toml | $(VENV)/bin/python
 	$(BIN)/python -m pip install -q --disable-pip-version-check --no-deps --require-hashes -r requirements.lock
 	$(BIN)/python -m pip install -q --disable-pip-version-check --no-deps --no-build-isolation -e .

@@ -17,7 +17,7 @@ from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.config.model import Config
 from akshi_mesh.context.absent_service import AbsentService
 from akshi_mesh.context.home_hooks import HomeHooks
-from akshi_mesh.context.node_context import NodeContext, P, ResultT, Run, ServiceT
+from akshi_mesh.context.node_context import NodeContext, Run
 from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, each, is_absent, load
 from akshi_mesh.features.agents.labels import port as labels
 from akshi_mesh.features.agents.running import on_cancel
@@ -168,7 +168,7 @@ class NodeServices(NodeContext):
             for operation in module.operations
         ]
 
-    async def call(
+    async def call[**P, ResultT](
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         service = self._services[operation.feature]
@@ -276,7 +276,7 @@ class NodeServices(NodeContext):
         self.precompile = self._agent_host.precompile
         self._policy.task_slots = self.supervisor.task_slots
 
-    def extended(self, kind: type[ServiceT]) -> ServiceT:
+    def extended[ServiceT](self, kind: type[ServiceT]) -> ServiceT:
         (service,) = (service for service in self._services.values() if isinstance(service, kind))
         return service
 

@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NoReturn, Protocol, TypeVar, cast
+from typing import Any, NoReturn, Protocol, cast
 
 import structlog
 import trio
@@ -65,9 +65,6 @@ ERROR_PAUSE_S = 1.0  # delay before retrying a failed disk write
 LINES_BURST = 60  # log lines about refused envelopes and bugs of one peer
 LINES_PER_S = 0.5
 REFUSALS_KEPT = 256  # distinct reasons that `status` shows; further ones are only logged
-
-ResultT = TypeVar("ResultT")
-SubjectT = TypeVar("SubjectT", bound=bytes | str)
 
 
 class GenerationCheck(Protocol):
@@ -163,7 +160,7 @@ class MessageRouter:
         """Return whether several tasks are running, or several tasks or journals are watched."""
         return len(self._waiting) > 1 or self._attempts.ongoing > 1
 
-    async def commit(self, change: Callable[[], ResultT]) -> ResultT:
+    async def commit[ResultT](self, change: Callable[[], ResultT]) -> ResultT:
         """Run the database update `change`, possibly sharing a transaction with other updates.
 
         Return its result once it is committed. See `CommitWindow.commit`.
@@ -447,7 +444,7 @@ class MessageRouter:
             await event.wait()
 
     @contextmanager
-    def watching(
+    def watching[SubjectT: bytes | str](
         self, subjects: Iterable[SubjectT], on_change: Callable[[SubjectT], None]
     ) -> Iterator[None]:
         """Call `on_change` with each of `subjects` that changes during the block."""
@@ -529,7 +526,7 @@ class MessageRouter:
 class SharedCommit(Protocol):
     """A callback that runs a database update, possibly batched with others, and commits it."""
 
-    async def __call__(self, make: Callable[[], ResultT], /) -> ResultT: ...
+    async def __call__[ResultT](self, make: Callable[[], ResultT], /) -> ResultT: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -604,7 +601,7 @@ class CommitWindow:
         """Whether a new change would be batched instead of committed immediately."""
         return self._is_running and (bool(self._waiting) or self._is_busy())
 
-    async def commit(self, make: Callable[[], ResultT]) -> ResultT:
+    async def commit[ResultT](self, make: Callable[[], ResultT]) -> ResultT:
         """Call `make` in a database transaction, and return its result after the commit.
 
         This cannot be cancelled. If a shared transaction fails, `make` is called again on its own.

@@ -89,7 +89,9 @@ def _replicate_s(photos: list[Path]) -> float:
 
 
 def _memory_growth(scale: float) -> Sample:
-    samples = map(Sample, _peaks_mib(round(2**30 * scale)), _peaks_mib(round(100 * MB * scale)))
+    samples = map(
+        Sample, _peaks_mib(round(2**30 * scale)), _peaks_mib(round(100 * MB * scale)), strict=False
+    )
     return max(samples, key=lambda sample: sample.ratio)
 
 

@@ -66,7 +66,7 @@ class _Site:
             now=now,
         )
 
-    def take_position(self, links: "TreeLinks") -> None:
+    def take_position(self, links: TreeLinks) -> None:
         self.engine.trees.use(lambda _journal: links, lambda _journal: True)
 
     def write(self, texts: list[str], now: Moment) -> list[Effect]:

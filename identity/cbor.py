@@ -61,7 +61,6 @@ from typing import (
     Final,
     NoReturn,
     Self,
-    TypeAlias,
     Union,
     get_args,
     get_origin,
@@ -72,7 +71,7 @@ import cbor2
 
 from identity.errors import Malformed
 
-Value: TypeAlias = (
+type Value = (
     "int | bytes | str | bool | Sequence[Value] | Mapping[int, Value] | Mapping[str, Value] | None"
 )
 

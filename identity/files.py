@@ -48,7 +48,7 @@ _OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 def create_node_key(
     home: Path, passphrase: str | None = None, *, network: str | None = None
-) -> "SigningKey":
+) -> SigningKey:
     """Create the node's key and its revocation certificate.
 
     Raises:
@@ -86,7 +86,7 @@ def create_node_key(
     return key
 
 
-def load_node_key(home: Path, passphrase: str | None = None) -> "SigningKey":
+def load_node_key(home: Path, passphrase: str | None = None) -> SigningKey:
     """Load the node's key. Decrypting an encrypted key takes 0.4 s and 256 MiB.
 
     Raises:
@@ -114,7 +114,7 @@ def is_key_sealed(home: Path) -> bool:
     return False
 
 
-def load_key_asking(home: Path, passphrase: Callable[[], str]) -> "SigningKey":
+def load_key_asking(home: Path, passphrase: Callable[[], str]) -> SigningKey:
     """Like `load_node_key`, but call `passphrase()` if the key turns out to be encrypted."""
     try:
         return load_node_key(home)
@@ -129,7 +129,7 @@ def load_revocation(home: Path) -> bytes:
     return read_private(home / SECURITY / REVOCATION, bytes_max=ENVELOPE_BYTES_MAX)
 
 
-def load_trust(home: Path) -> "TrustStore":
+def load_trust(home: Path) -> TrustStore:
     """Load the trust store, or return an empty one if the file does not exist.
 
     Raises:
@@ -153,7 +153,7 @@ def load_trust(home: Path) -> "TrustStore":
         raise Malformed("trust", f"{path}: {why}", hint=hint) from failure
 
 
-def save_trust(home: Path, store: "TrustStore") -> None:
+def save_trust(home: Path, store: TrustStore) -> None:
     """Write the trust store durably, so that a power loss cannot restore removed trust."""
     write_private(home / SECURITY / TRUST, store.to_json().encode())
 

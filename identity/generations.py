@@ -58,7 +58,7 @@ class Generation(Record):
         """Raise BadSignature unless the recovery key whose public half is `group` signed this."""
         verify(group, self._message(group), self.signature)
 
-    def supersedes(self, other: "Generation | None") -> bool:
+    def supersedes(self, other: Generation | None) -> bool:
         """Return whether this replaces `other`. None is a machine that was never restored."""
         return other is None or (other.device == self.device and other.id in self.earlier)
 

@@ -158,7 +158,7 @@ class SigningKey:
         """Convert this key to the 32-byte X25519 secret key that handshakes use."""
         return sodium.crypto_sign_ed25519_sk_to_curve25519(self._secret)
 
-    def derive_agent(self, name: str, generation: int) -> "SigningKey":
+    def derive_agent(self, name: str, generation: int) -> SigningKey:
         """Derive the signing key of the agent `name` from this node key.
 
         `generation` is the key's version number, and each version gives a different key. The

@@ -1,21 +1,17 @@
 """Encode records, such as invitations, as copyable strings: a prefix followed by Base58Check."""
 
-from typing import TypeVar
-
 import base58
 
 from identity.cbor import Record
 from identity.errors import Malformed
 from identity.pasted import bare_code
 
-RecordT = TypeVar("RecordT", bound=Record)
-
 
 def write_line(prefix: str, record: Record) -> str:
     return prefix + base58.b58encode_check(record.encode()).decode("ascii")
 
 
-def read_line(prefix: str, kind: type[RecordT], text: str) -> RecordT:
+def read_line[RecordT: Record](prefix: str, kind: type[RecordT], text: str) -> RecordT:
     """Decode the invitation `text`, which starts with `prefix`, into a record of class `kind`.
 
     This reverses `write_line`, and ignores whitespace and enclosing punctuation. Raises Malformed

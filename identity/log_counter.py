@@ -23,7 +23,7 @@ def read_counter(database_path: str) -> int:
     """Return the value in the file, or 0 if it is absent or unreadable."""
     try:
         return int(counter_path(database_path).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

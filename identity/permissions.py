@@ -178,7 +178,7 @@ class _Endpoint(NamedTuple):
     port: str
     path: tuple[str, ...]
 
-    def covers(self, other: "_Endpoint") -> bool:
+    def covers(self, other: _Endpoint) -> bool:
         if self.methods and not (other.methods and other.methods <= self.methods):
             return False
         if (self.scheme, self.port) != (other.scheme, other.port):
@@ -244,7 +244,7 @@ class CapRight:
     def __str__(self) -> str:
         return self.capability if self.scope is None else f"{self.capability}:{self.scope}"
 
-    def covers(self, other: "CapRight") -> bool:
+    def covers(self, other: CapRight) -> bool:
         """Return whether this permission allows everything that `other` allows.
 
         The check is conservative: it returns False if inclusion cannot be established.
@@ -265,7 +265,7 @@ class CapRight:
             return self.capability != Capability.JOURNAL
         return _SCOPES[self.capability].covers(self.scope, target)
 
-    def resolve_self(self, node: str) -> "CapRight":
+    def resolve_self(self, node: str) -> CapRight:
         """Return a copy in which the prefix `self/` (meaning this node) names the DID `node`.
 
         Other nodes would otherwise take `self/` to mean themselves.
@@ -413,7 +413,7 @@ class DailySpend(Record):
         digits = f"{part:06d}".rstrip("0").ljust(2, "0")
         return f"{whole}.{digits}{self.currency}/day"
 
-    def covers(self, other: "DailySpend") -> bool:
+    def covers(self, other: DailySpend) -> bool:
         return self.currency == other.currency and other.micro <= self.micro
 
 
@@ -446,13 +446,13 @@ class Scope(Record):
     def names_peers(self) -> bool:
         return any(cap.names_peer for cap in self.caps)
 
-    def covers(self, other: "Scope") -> bool:
+    def covers(self, other: Scope) -> bool:
         """Return whether this scope includes everything in `other`."""
         if not all(any(mine.covers(theirs) for mine in self.caps) for theirs in other.caps):
             return False
         return other.spend is None or (self.spend is not None and self.spend.covers(other.spend))
 
-    def intersection(self, other: "Scope") -> "Scope":
+    def intersection(self, other: Scope) -> Scope:
         """Return the capabilities and budget that both this scope and `other` allow.
 
         Capabilities that overlap only in part are left out.
@@ -470,7 +470,7 @@ class Scope(Record):
         kept = frozenset(sorted(caps - {SPEND}, key=str)[: CAPS_MAX - 1]) | (caps & {SPEND})
         return Scope(kept, spend)
 
-    def join(self, other: "Scope") -> "Scope":
+    def join(self, other: Scope) -> Scope:
         """Return a scope with the capabilities of both scopes, and the larger of their budgets.
 
         If the budgets have different currencies, this scope's budget is used.
@@ -482,7 +482,7 @@ class Scope(Record):
         kept = sorted((self.caps | other.caps) - {SPEND}, key=str)[: CAPS_MAX - 1]
         return Scope(frozenset(kept) | ((self.caps | other.caps) & {SPEND}), spend)
 
-    def resolve_self(self, node: str) -> "Scope":
+    def resolve_self(self, node: str) -> Scope:
         """Replace `self/` with the DID `node` in every capability."""
         return Scope(frozenset(cap.resolve_self(node) for cap in self.caps), self.spend)
 

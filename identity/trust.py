@@ -185,7 +185,7 @@ class TrustStore:
         tags: Iterable[str] = (),
         as_member: bool = False,
         approves: bool = False,
-    ) -> "TrustStore":
+    ) -> TrustStore:
         """Return a copy of the store that trusts the node `public_key`.
 
         The arguments are merged into any existing entry, and None leaves a field unchanged.
@@ -229,12 +229,12 @@ class TrustStore:
                 )
         return self._with({**self._trusted, public_key: after})
 
-    def with_entry(self, entry: Trusted) -> "TrustStore":
+    def with_entry(self, entry: Trusted) -> TrustStore:
         """Return a copy in which `entry` replaces an existing entry. Its names must be unique."""
         assert entry.public_key in self._trusted, "a new key must pass the checks of `add`"
         return self._with({**self._trusted, entry.public_key: entry})
 
-    def with_rate(self, public_key: bytes, rate: str | None) -> "TrustStore":
+    def with_rate(self, public_key: bytes, rate: str | None) -> TrustStore:
         """Return a copy in which a trusted node may call models at `rate`, such as "60/min".
 
         None removes the limit. Raises Malformed if `rate` is invalid.
@@ -242,10 +242,10 @@ class TrustStore:
         limited = replace(self._trusted[public_key], rate=rate)
         return self._with({**self._trusted, public_key: limited})
 
-    def without_expiry(self, public_key: bytes) -> "TrustStore":
+    def without_expiry(self, public_key: bytes) -> TrustStore:
         return self.with_entry(replace(self._trusted[public_key], until_ms=None, given_ms=None))
 
-    def without_right(self, public_key: bytes, right: Right) -> "TrustStore":
+    def without_right(self, public_key: bytes, right: Right) -> TrustStore:
         """Return a copy of the store with `right` removed from the node `public_key`.
 
         If the node also has a wildcard permission that covers `right`, that permission is kept.
@@ -268,7 +268,7 @@ class TrustStore:
         less = replace(trusted, rights=trusted.rights - {right})
         return self._with({**self._trusted, public_key: less})
 
-    def without_approving(self, public_key: bytes) -> "TrustStore":
+    def without_approving(self, public_key: bytes) -> TrustStore:
         """Return a copy of the store in which the node `public_key` cannot approve requests.
 
         Raises TrustRefused if it did not have that permission.
@@ -281,7 +281,7 @@ class TrustStore:
             )
         return self._with({**self._trusted, public_key: replace(trusted, approves=False)})
 
-    def without_cap(self, public_key: bytes, cap: CapRight) -> "TrustStore":
+    def without_cap(self, public_key: bytes, cap: CapRight) -> TrustStore:
         """Return a copy of the store with the capability `cap` removed from a node's entry.
 
         Raises TrustRefused if the entry does not list exactly that capability.
@@ -294,7 +294,7 @@ class TrustStore:
         less = Scope(trusted.scope.caps - {cap}, None if cap == SPEND else trusted.scope.spend)
         return self._with({**self._trusted, public_key: replace(trusted, scope=less)})
 
-    def without_tag(self, public_key: bytes, tag: str) -> "TrustStore":
+    def without_tag(self, public_key: bytes, tag: str) -> TrustStore:
         """Return a copy with `tag` removed from this node. Raises TrustRefused if absent."""
         trusted = self._trusted.get(public_key)
         if trusted is None or tag not in trusted.tags:
@@ -311,7 +311,7 @@ class TrustStore:
             (fleet for fleet in self.fleets.values() if who in (fleet.name, str(fleet.did))), None
         )
 
-    def with_fleet(self, fleet: Fleet) -> "TrustStore":
+    def with_fleet(self, fleet: Fleet) -> TrustStore:
         """Return a copy with `fleet` added, replacing any fleet that has the same key.
 
         Raises:
@@ -332,11 +332,11 @@ class TrustStore:
             )
         return replace(self, fleets=MappingProxyType({**self.fleets, fleet.key: fleet}))
 
-    def without_fleet(self, key: bytes) -> "TrustStore":
+    def without_fleet(self, key: bytes) -> TrustStore:
         rest = {other: fleet for other, fleet in self.fleets.items() if other != key}
         return replace(self, fleets=MappingProxyType(rest))
 
-    def remove(self, public_key: bytes) -> "TrustStore":
+    def remove(self, public_key: bytes) -> TrustStore:
         """Return a store without this node; it may be added again.
 
         Raises:
@@ -346,7 +346,7 @@ class TrustStore:
             raise TrustRefused(f"not trusted: {Did(public_key)}", hint="akshi-node trust list")
         return self._with({k: t for k, t in self._trusted.items() if k != public_key})
 
-    def revoke(self, public_key: bytes) -> "TrustStore":
+    def revoke(self, public_key: bytes) -> TrustStore:
         """Return a copy of the store that permanently rejects `public_key`.
 
         The negated Ed25519 point is rejected too, because the same secret can sign for it.
@@ -356,14 +356,14 @@ class TrustStore:
         store = self._with(rest).without_fleet(public_key).without_fleet(twin(public_key))
         return replace(store, revoked=self.revoked | {public_key})
 
-    def with_accepted_fork(self, author: bytes) -> "TrustStore":
+    def with_accepted_fork(self, author: bytes) -> TrustStore:
         """Return a copy of the store that tolerates `author`'s conflicting journal histories.
 
         Accepting such a fork makes the author's later entries visible again.
         """
         return replace(self, accepted_forks=self.accepted_forks | {author})
 
-    def without_accepted_fork(self, author: bytes) -> "TrustStore":
+    def without_accepted_fork(self, author: bytes) -> TrustStore:
         """Return a copy that no longer tolerates `author`'s conflicting journal histories."""
         return replace(self, accepted_forks=self.accepted_forks - {author})
 
@@ -371,7 +371,7 @@ class TrustStore:
         """Return the journals that are shared with all of the owner's devices."""
         return [name for name, is_shared in self.device_journals.items() if is_shared]
 
-    def with_device_journal(self, journal: str, *, is_shared: bool) -> "TrustStore":
+    def with_device_journal(self, journal: str, *, is_shared: bool) -> TrustStore:
         """Return a copy that shares `journal` with all own devices, or has stopped doing so."""
         journals = MappingProxyType({**self.device_journals, journal: is_shared})
         return replace(self, device_journals=journals)
@@ -398,7 +398,7 @@ class TrustStore:
         return json.dumps(document, indent=2) + "\n"
 
     @classmethod
-    def from_json(cls, text: str) -> "TrustStore":
+    def from_json(cls, text: str) -> TrustStore:
         """Parse the content of trust.json, which an operator may have edited.
 
         Raises:
@@ -446,7 +446,7 @@ class TrustStore:
             followed |= _followed(entry)
         return store._with(trusted)._with_fleets_of(document.get("fleets", []))
 
-    def _with_fleets_of(self, entries: object) -> "TrustStore":
+    def _with_fleets_of(self, entries: object) -> TrustStore:
         if type(entries) is not list:
             raise Malformed("trust", "fleets must be an array")
         store = self
@@ -493,7 +493,7 @@ class TrustStore:
                 ),
             )
 
-    def _with(self, trusted: dict[bytes, Trusted]) -> "TrustStore":
+    def _with(self, trusted: dict[bytes, Trusted]) -> TrustStore:
         return replace(self, _trusted=MappingProxyType(trusted))
 
 

@@ -151,7 +151,7 @@ class Fleet:
         """Return the permission entries that apply to a member with these tags."""
         return [line for line in self.lines if line.tag in tags or line.tag == EVERY_MEMBER]
 
-    def with_line(self, line: TagLine) -> "Fleet":
+    def with_line(self, line: TagLine) -> Fleet:
         """Return a copy of the fleet in which `line` sets the permissions for one member tag.
 
         It replaces any existing permissions for that tag.
@@ -159,7 +159,7 @@ class Fleet:
         lines = (*self.without_line(line.tag).lines, line)
         return replace(self, lines=tuple(sorted(lines, key=lambda entry: entry.tag)))
 
-    def without_line(self, tag: str) -> "Fleet":
+    def without_line(self, tag: str) -> Fleet:
         return replace(self, lines=tuple(line for line in self.lines if line.tag != tag))
 
     def name_of(self, member: str) -> str:

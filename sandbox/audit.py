@@ -340,7 +340,7 @@ RECORDS_PER_S = 1_000.0
 class AuditWriter:
     """Writes one agent's audit records, with coalescing and a rate limit."""
 
-    def __init__(self, audit: "AuditPort", *, now_s: float) -> None:
+    def __init__(self, audit: AuditPort, *, now_s: float) -> None:
         self._audit = audit
         self._coalescer = AuditCoalescer()
         self._budget = TokenBucket(burst=RECORDS_BURST, per_s=RECORDS_PER_S, now_s=now_s)

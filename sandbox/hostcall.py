@@ -225,7 +225,7 @@ class Call:
     # Receives a download's body, which is then left out of the result. Only the node can set it.
     sink: BodySink | None = field(default=None, compare=False, repr=False)
     # Lets the agent read a large S3 object while it arrives. Only the node can set it.
-    on_download: "OnDownload | None" = field(default=None, compare=False, repr=False)
+    on_download: OnDownload | None = field(default=None, compare=False, repr=False)
     # The node sets these two for a native agent's prompt; see `sandbox.agents.prompt_records`.
     has_overlapped: Callable[[], bool] | None = field(default=None, compare=False, repr=False)
     replaced_hash: bytes | None = None  # of the stored prompt that it matches by position

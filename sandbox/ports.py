@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from sandbox.pacing.drain import OpenActs
 
 
-def _open_acts() -> "OpenActs":
+def _open_acts() -> OpenActs:
     from sandbox.pacing.drain import OpenActs  # lazy, so that commands need not load trio
 
     return OpenActs()
@@ -504,4 +504,4 @@ class Ports:
     records: Callable[[], RecordPort] | None = field(default=None, kw_only=True)  # loads lazily
     routes: Routes = field(default=CORE_ROUTES, kw_only=True)
     tracer: Tracer = OFF
-    acts: "OpenActs" = field(default_factory=_open_acts)
+    acts: OpenActs = field(default_factory=_open_acts)

@@ -1,13 +1,9 @@
 """A callback slot that lets a lower layer, such as an engine, call into a higher one."""
 
 from collections.abc import Callable
-from typing import Generic, ParamSpec, TypeVar
-
-P = ParamSpec("P")
-ResultT = TypeVar("ResultT")
 
 
-class Hook(Generic[P, ResultT]):
+class Hook[**P, ResultT]:
     """A callable whose implementation can be set once. Until then, calls go to `default`."""
 
     def __init__(self, default: Callable[P, ResultT] | None = None) -> None:

@@ -1,14 +1,12 @@
 """Merge the results of several kinds of search into one ranking."""
 
 from collections.abc import Hashable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 RANK_OFFSET: Final = 60
 
-ThingT = TypeVar("ThingT", bound=Hashable)
 
-
-def fused(rankings: Sequence[Sequence[ThingT]]) -> list[tuple[ThingT, float]]:
+def fused[ThingT: Hashable](rankings: Sequence[Sequence[ThingT]]) -> list[tuple[ThingT, float]]:
     """Merge several rankings into one by reciprocal rank fusion.
 
     In each ranking, the item at rank r (from 1) scores 1 / (60 + r), and the scores are added. Only

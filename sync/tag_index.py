@@ -13,7 +13,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from itertools import chain, groupby
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from identity.errors import NewerFormat
 from identity.permissions import matches
@@ -25,7 +25,6 @@ from sync.journal.view import JournalView, ViewedEntry, ViewedPage
 from sync.search import forget_index
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database
 
-ResultT = TypeVar("ResultT")
 FILE_NAME: Final = "search-tags-3.db"  # `fsck --repair` deletes search-*.db
 _FORMER_FILE_NAMES: Final = ("search-tags-1.db", "search-tags-2.db")
 # These bound one call to about 50 ms.
@@ -105,7 +104,7 @@ class TagIndex:
                 forget_index(self._path.with_name(name))
         return not self._path.exists() or self._use(partial(_erase, source=source))
 
-    def _use(self, work: Callable[[Database], ResultT]) -> ResultT:
+    def _use[ResultT](self, work: Callable[[Database], ResultT]) -> ResultT:
         """Run `work` on the index, and replace one that is corrupt or from another history."""
         with self._lock:
             try:

@@ -23,7 +23,7 @@ NEWEST: Final = OLDEST.parent / "nats-newest" / "nats-server"
 class BrokerProcess:
     """A running nats-server. `websocket_url` is empty unless WebSocket is configured."""
 
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
     url: str
     websocket_url: str
 
@@ -83,7 +83,7 @@ def configured_broker(
         process.wait()
 
 
-def _wait_listening(process: "subprocess.Popen[bytes]", ports: Path, log: Path) -> BrokerProcess:
+def _wait_listening(process: subprocess.Popen[bytes], ports: Path, log: Path) -> BrokerProcess:
     until = time.monotonic() + READY_S
     while process.poll() is None and time.monotonic() < until:
         with contextlib.suppress(OSError, ValueError):  # The ports file is not complete yet.

@@ -208,6 +208,6 @@ def _is_readable_text(path: Path) -> bool:
         if not stat.S_ISREG(facts.st_mode) or facts.st_size > FILE_BYTES_MAX:
             return False
         path.read_bytes().decode("utf-8")
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         return False
     return True

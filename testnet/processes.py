@@ -9,7 +9,7 @@ import json
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 
 from akshi_mesh.api.shapes import TaskCounts
 from akshi_mesh.cli.node_process import (
@@ -49,7 +49,6 @@ LINKED_S = 60.0
 POLL_S = 0.02
 WATCH_S = 0.5  # How often to check whether a node has exited.
 _HERE = Path(__file__).parent
-ResultT = TypeVar("ResultT")
 
 
 class Testnet:
@@ -116,7 +115,7 @@ class Testnet:
         return [other.name for other in self.nodes if other is not node and other.did not in linked]
 
 
-def wait_for(check: Callable[[], ResultT | None], what: str) -> ResultT:
+def wait_for[ResultT](check: Callable[[], ResultT | None], what: str) -> ResultT:
     """Poll `check` until it returns a truthy value, and return that value.
 
     Raises:

@@ -116,7 +116,7 @@ class _Automaton:
             case "POSSESSIVE_REPEAT":
                 part = self._repeated(*value)
                 is_one_class = len(value[2]) == 1 and len(part.last) == 1
-                assert is_one_class, "Python 3.11.2 matches a possessive group wrongly"
+                assert is_one_class, "a possessive group is not modeled"
                 self._kept.add(part.last[0])
                 return part
             case "ASSERT" | "ASSERT_NOT":  # lookarounds only remove paths

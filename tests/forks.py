@@ -35,7 +35,7 @@ class ForkedNode(NodeProcess):
         bugs = [line for line in self.stderr_lines if "link.bug" in line or "discovery.bug" in line]
         assert not bugs, bugs[0]
 
-    def _spawn(self, arguments: Sequence[str]) -> "subprocess.Popen[bytes]":
+    def _spawn(self, arguments: Sequence[str]) -> subprocess.Popen[bytes]:
         is_ours = libc.LINUX and self.command[0] == sys.executable
         if not is_ours:
             return super()._spawn(arguments)
@@ -53,7 +53,7 @@ def running_fleet(*arguments: Any, **options: Any) -> Any:
 class ForkedZygote(Zygote):
     """A zygote that is forked, for tests of what agents do. Tests of the jail use `Zygote`."""
 
-    def _execute(self) -> tuple["subprocess.Popen[bytes]", socket.socket]:
+    def _execute(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
         ours, theirs = socket.socketpair()
         with theirs:
             return Fork(COMMAND, stdin=theirs.fileno(), stdout=subprocess.DEVNULL), ours

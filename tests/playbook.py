@@ -1,12 +1,10 @@
 """Drive a sans-I/O script with a list of expected steps and their responses."""
 
 from collections.abc import Generator, Sequence
-from typing import Any, TypeVar
-
-ResultT = TypeVar("ResultT")
+from typing import Any
 
 
-def play(
+def play[ResultT](
     script: Generator[Any, Any, ResultT], conversation: Sequence[tuple[object, object]]
 ) -> ResultT:
     """Run `script` to completion. Its steps must match `conversation` exactly and in order.

@@ -2,16 +2,15 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 
 import pytest
 
 from identity.errors import Malformed
 
-ErrorT = TypeVar("ErrorT", bound=Exception)
 
-
-def raises_exactly(kind: type[ErrorT], *, match: str | None = None) -> pytest.RaisesExc[ErrorT]:
+def raises_exactly[ErrorT: Exception](
+    kind: type[ErrorT], *, match: str | None = None
+) -> pytest.RaisesExc[ErrorT]:
     """Expect an error of the class `kind`, and of no subclass."""
     return pytest.RaisesExc(kind, match=match, check=lambda error: type(error) is kind)
 

@@ -24,15 +24,13 @@ from contextlib import (
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.raw import CHUNK_BYTES, RawBody
 from akshi_mesh.errors import UsageError
 from akshi_mesh.http.messages import END, End, Head, MalformedHttp, MessageReader
 from sandbox.formats.hints import RunOn
-
-ResultT = TypeVar("ResultT")
 
 READ_BYTES: Final = 65_536
 CONNECT_S: Final = 10.0
@@ -51,7 +49,7 @@ class NoNode(Unavailable):
 class NodeConnection:
     """One HTTP connection to a node."""
 
-    def __init__(self, connected: socket.socket, waits: "Waits") -> None:
+    def __init__(self, connected: socket.socket, waits: Waits) -> None:
         connected.setblocking(False)
         self.timeout_s = CONNECT_S  # applies to each blocking call
         self._socket = connected
@@ -159,7 +157,7 @@ class NodeConnection:
             self._reader.feed(data)
         return event
 
-    async def _do(self, act: Callable[[], ResultT], *, to_write: bool = False) -> ResultT:
+    async def _do[ResultT](self, act: Callable[[], ResultT], *, to_write: bool = False) -> ResultT:
         """Call the non-blocking socket operation `act`. If it would block, wait and retry."""
         while True:
             self._require_own()
@@ -172,7 +170,7 @@ class NodeConnection:
 class TlsConnection(NodeConnection):
     """An HTTPS connection to a node. TLS may need to read before it can write."""
 
-    async def _do(self, act: Callable[[], ResultT], *, to_write: bool = False) -> ResultT:
+    async def _do[ResultT](self, act: Callable[[], ResultT], *, to_write: bool = False) -> ResultT:
         import ssl
 
         while True:
@@ -321,7 +319,7 @@ class Waits(Protocol):
     async def ready(self, connected: socket.socket, *, to_write: bool, timeout_s: float) -> None:
         """Wait until the socket is readable, or writable if `to_write`. Raises TimeoutError."""
 
-    async def run(self, function: Callable[[], ResultT]) -> ResultT:
+    async def run[ResultT](self, function: Callable[[], ResultT]) -> ResultT:
         """Run a blocking function and return its result."""
 
     async def sleep(self, seconds: float) -> None: ...
@@ -345,7 +343,7 @@ class Blocking:
         if not _is_ready(connected, to_write=to_write, timeout_s=timeout_s):
             raise TimeoutError
 
-    async def run(self, function: Callable[[], ResultT]) -> ResultT:
+    async def run[ResultT](self, function: Callable[[], ResultT]) -> ResultT:
         return function()
 
     async def sleep(self, seconds: float) -> None:
@@ -382,7 +380,7 @@ class Suspending:
             return await wait(connected)
         raise TimeoutError
 
-    async def run(self, function: Callable[[], ResultT]) -> ResultT:
+    async def run[ResultT](self, function: Callable[[], ResultT]) -> ResultT:
         return await self._anyio.to_thread.run_sync(function, abandon_on_cancel=True)
 
 

@@ -7,14 +7,15 @@ the older and less precise way to say it, so whoever displays both leaves that n
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
-ResultT = TypeVar("ResultT", bound=Mapping[str, Any])
 NOTICES: Final = "notices"
 OF_QUERY: Final = "query:"  # starts a subject that applies to one query, and not to every read
 
 
-def with_notices(result: ResultT, notices: Sequence[Mapping[str, Any]]) -> ResultT:
+def with_notices[ResultT: Mapping[str, Any]](
+    result: ResultT, notices: Sequence[Mapping[str, Any]]
+) -> ResultT:
     """Return `result` with `notices`. Without any, the key is absent."""
     return cast("ResultT", {**result, NOTICES: notices}) if notices else result
 

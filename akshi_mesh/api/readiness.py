@@ -19,13 +19,13 @@ class Lack(TypedDict):
     hint: str
 
 
-def lacks_of(agent: "AgentInfo") -> list[Lack]:
+def lacks_of(agent: AgentInfo) -> list[Lack]:
     """Return an agent's missing prerequisites, or an empty list if it is not running."""
     is_running = agent["state"] in {"starting", "ready"}
     return agent["lacks"] if is_running else []
 
 
-def readiness(agent: "AgentInfo") -> str:
+def readiness(agent: AgentInfo) -> str:
     """Return the status to display for an agent.
 
     If a prerequisite is missing, the status names it, as in "no-model". If the agent is ready but

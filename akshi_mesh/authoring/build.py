@@ -257,7 +257,7 @@ def _compiles_for(target: str, rustc: str) -> bool:
     argv = (rustc, "--print", "target-libdir", "--target", target)
     try:
         printed = subprocess.run(argv, capture_output=True, text=True, check=False, timeout=30)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False
     return printed.returncode == 0 and any(Path(printed.stdout.strip()).glob("libstd-*.rlib"))
 

@@ -118,5 +118,5 @@ def _error_from_result(body: bytes) -> str:
             why = str(answer["error"]).removeprefix("AgentFailed: ")
             return why.removesuffix(f"; {KEPT}")[:500]  # a test run keeps no files
         return f"it did not call a model, and replied {answer['parts'][0]['text'][:300]!r}"
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return "it did not call a model"

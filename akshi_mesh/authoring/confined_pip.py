@@ -67,7 +67,7 @@ def pip_command(
 
 def run_python(
     name: str, *argv: str, settings: Mapping[str, str] | None = None
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Run the installer command `argv` in an empty temporary directory. Raises CommandFailed.
 
     `name` identifies the step in error messages.

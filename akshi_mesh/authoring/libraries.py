@@ -204,7 +204,7 @@ def unchecked_tier_1_lock(source: Path) -> tuple[Path, Requirements] | None:
             wanted = requirements_of(source)
         is_old = read_text(lock).startswith(_lock_header(wanted.text))
         is_unchecked = wanted.sources and is_old and not _has_passed(lock, wanted)
-    except (UsageError, InvalidAgent, OSError):  # `install_libraries` reports these
+    except UsageError, InvalidAgent, OSError:  # `install_libraries` reports these
         return None
     return (lock, wanted) if is_unchecked else None
 

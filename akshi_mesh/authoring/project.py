@@ -159,7 +159,7 @@ def _parsed(path: Path) -> ast.Module:
     """Parse a Python file. A missing or invalid one gives an empty module."""
     try:
         return ast.parse(read_text(path) if path.is_file() else "")
-    except (SyntaxError, ValueError, RecursionError, MemoryError, InvalidAgent, OSError):
+    except SyntaxError, ValueError, RecursionError, MemoryError, InvalidAgent, OSError:
         return ast.Module([], [])
 
 
@@ -190,7 +190,7 @@ def _offers_answer(source: Path) -> bool:
     text = read_text(main)
     try:
         module = ast.parse(text)
-    except (SyntaxError, ValueError, RecursionError, MemoryError):  # the test run reports it
+    except SyntaxError, ValueError, RecursionError, MemoryError:  # the test run reports it
         return bool(_TIER_1_AGENT.search(text)) and not _STANDALONE.search(text)
     others = [statement for statement in module.body if not _defines_answer(statement)]
     if others == module.body:

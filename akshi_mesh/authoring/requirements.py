@@ -123,7 +123,7 @@ class Requirements:
         listed = sorted(f"{source.library} {source.url} {source.marker}" for source in self.sources)
         return f"sources {listed}"
 
-    def on_python(self, version: str) -> "Requirements":
+    def on_python(self, version: str) -> Requirements:
         """Return the requirements whose markers match this machine and Python `version`."""
         environment: dict[str, Any] = {
             "python_version": ".".join(version.split(".")[:2]),
@@ -316,7 +316,7 @@ def _read_inside(folder: Path, path: Path) -> str:
         raise UsageError(f"{path} is a symlink to a file outside the project directory")
     try:
         text = str(_pip_parser()._decode_req_file(data, path.name))
-    except (UnicodeError, LookupError):  # names are ASCII, so only comments can be garbled
+    except UnicodeError, LookupError:  # names are ASCII, so only comments can be garbled
         text = data.decode("latin-1")
     if "\0" in text:
         raise UsageError(f"{path} is binary, or UTF-16 without a byte order mark; save it as UTF-8")

@@ -223,5 +223,5 @@ def _text_of(result: str) -> str:
         answer = json.loads(result[:RANDOM_BYTES_MAX])
         parts = answer["parts"] if isinstance(answer, dict) else answer
         return "".join(part.get("text", "") for part in parts)
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         return "its result is not a valid message"

@@ -39,7 +39,7 @@ from sandbox.runtimes.wasm.schemas import query
 from sandbox.runtimes.wasm.zygote import Zygote
 
 
-def run_tests(folder: Path, arguments: Sequence[str], jail: "JailedAgents | None") -> None:
+def run_tests(folder: Path, arguments: Sequence[str], jail: JailedAgents | None) -> None:
     """Run pytest in `folder`. Without `jail`, the agents under test run in this process.
 
     Raises:

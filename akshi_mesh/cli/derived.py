@@ -7,7 +7,7 @@ several calls is written by hand and registered with `command` instead.
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar, get_args, get_origin
+from typing import TYPE_CHECKING, Annotated, Any, Final, get_args, get_origin
 
 import click
 
@@ -20,7 +20,6 @@ from akshi_mesh.config.time_text import from_now_ms
 if TYPE_CHECKING:
     from akshi_mesh.api.operation import Operation
 
-ResultT = TypeVar("ResultT")
 Given = Mapping[str, Any]  # the arguments of the operation, by name
 
 _READERS: Final[Mapping[Form, Callable[[str], object]]] = {
@@ -30,9 +29,9 @@ _READERS: Final[Mapping[Form, Callable[[str], object]]] = {
 }
 
 
-def operation_command(
+def operation_command[ResultT](
     app: click.Group,
-    operation: "Operation[..., ResultT]",
+    operation: Operation[..., ResultT],
     print_result: Callable[[ResultT], None],
     *,
     name: str | None = None,
@@ -51,9 +50,9 @@ def operation_command(
     derived_command(app, operation, show, name=name)
 
 
-def derived_command(
+def derived_command[ResultT](
     app: click.Group,
-    operation: "Operation[..., ResultT]",
+    operation: Operation[..., ResultT],
     show: Callable[[Session, ResultT, Given], None],
     *,
     name: str | None = None,

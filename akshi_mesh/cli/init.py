@@ -138,7 +138,7 @@ def has_node(home: Home) -> bool:
     return (home.security / NODE_KEY).exists()
 
 
-def _create(home: Home, *, asks_passphrase: bool = False, network: str = "") -> "Did":
+def _create(home: Home, *, asks_passphrase: bool = False, network: str = "") -> Did:
     from akshi_mesh.process.passphrase import ask_new
     from identity.envelope import NETWORK
     from identity.errors import FileExists

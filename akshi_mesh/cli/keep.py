@@ -45,7 +45,7 @@ class StartOptions:
         )
         return cls(session, listen, peers, keeps_listen, keeps_peers=keep and bool(peers))
 
-    def config(self) -> "Config":
+    def config(self) -> Config:
         """Load the configuration file and apply the command-line options to it."""
         return self.session.config().with_command_line(listen=self.listen, peers=self.peers)
 

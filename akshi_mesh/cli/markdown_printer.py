@@ -54,7 +54,7 @@ class MarkdownPrinter:
     def _live_rows_max(self) -> int:
         try:
             height = os.get_terminal_size(self._stream.fileno()).lines
-        except (OSError, ValueError):
+        except OSError, ValueError:
             height = 0
         return max(1, (height or HEIGHT_DEFAULT) - 2)
 

@@ -147,7 +147,7 @@ class NodeProcess:
                     self.process.wait(wait_s)
         self.kill()
 
-    def _spawn(self, arguments: Sequence[str]) -> "subprocess.Popen[bytes]":
+    def _spawn(self, arguments: Sequence[str]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
             [*leash(), *self.command, *arguments],
             stdin=subprocess.DEVNULL,

@@ -10,6 +10,7 @@ A parameter without a default is required; `list[str] | None` may be given sever
 """
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable
 from pathlib import Path
 from types import NoneType, UnionType
@@ -25,7 +26,9 @@ __all__ = ["Argument", "Option", "parameters_of"]
 def parameters_of(function: Callable[..., Any]) -> list[click.Parameter]:
     """Return click parameters for the `Argument` and `Option` annotations of `function`."""
     found = []
-    for parameter in inspect.signature(function).parameters.values():
+    for parameter in inspect.signature(
+        function, annotation_format=Format.FORWARDREF
+    ).parameters.values():
         kind, *notes = get_args(parameter.annotation) or (None,)
         for option in notes:
             if isinstance(option, Argument | Option):

@@ -14,7 +14,7 @@ WITH_GAPS = "synced with gaps"
 _FOUND_BY = {"lan": "found on the local network", "peers": "reported by peers"}
 
 
-def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
+def peer_row(peer: PeerInfo) -> tuple[str, ...]:
     """Return a peer's table cells: name, address, queued tasks, state and offered journals."""
     state = describe_peer(peer)
     if peer["state"] != "linked" and not peer["hint"]:
@@ -29,7 +29,7 @@ def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
     return (peer["name"] or peer["did"], address, waiting, state, offers)
 
 
-def describe_peer(peer: "PeerInfo") -> str:
+def describe_peer(peer: PeerInfo) -> str:
     """Describe a peer's condition, its cause, and whether the peer has this node's entries."""
     condition = peer.get("condition")
     state: str = peer["state"]
@@ -64,7 +64,7 @@ def describe_peer(peer: "PeerInfo") -> str:
     return "; ".join(parts)
 
 
-def describe_backlog(peer: "PeerInfo") -> str:
+def describe_backlog(peer: PeerInfo) -> str:
     """Say which entries and files have yet to cross the link, or return "" if unknown."""
     entries = peer.get("entries_behind")
     parts = [f"behind by {human.plural(entries, 'entry')}"] if entries else []
@@ -89,20 +89,20 @@ def describe_backlog(peer: "PeerInfo") -> str:
     return _with_remarks(state, peer) if state in (UP_TO_DATE, WITH_GAPS) else state
 
 
-def sync_state(peer: "PeerInfo") -> str:
+def sync_state(peer: PeerInfo) -> str:
     """Name the state of a peer that has confirmed all entries that it accepts."""
     if peer.get("gaps") or peer.get("comparison") == "different":
         return WITH_GAPS
     return "comparison pending" if peer.get("comparison") == "pending" else UP_TO_DATE
 
 
-def _with_remarks(state: str, peer: "PeerInfo") -> str:
+def _with_remarks(state: str, peer: PeerInfo) -> str:
     """Add what the comparison does not cover on this link, and how to convert it to a tree."""
     remarks = ", ".join(peer.get("remarks", ()))
     return f"{state} ({remarks})" if remarks else state
 
 
-def needs_comparison(peer: "PeerInfo") -> bool:
+def needs_comparison(peer: PeerInfo) -> bool:
     """Return whether the `peers` operation, which compares first, may give a newer state."""
     if peer["state"] != "linked":
         return False
@@ -110,16 +110,16 @@ def needs_comparison(peer: "PeerInfo") -> bool:
     return is_pending or peer.get("comparison") == "different"
 
 
-def gap_hints(peer: "PeerInfo", *, only_warnings: bool = False) -> list[str]:
+def gap_hints(peer: PeerInfo, *, only_warnings: bool = False) -> list[str]:
     gaps = (gap for gap in peer.get("gaps", ()) if gap.get("is_warning", True) or not only_warnings)
     return list(dict.fromkeys(gap["hint"] for gap in gaps if gap["hint"]))
 
 
-def remedy_of(peer: "PeerInfo") -> str:
+def remedy_of(peer: PeerInfo) -> str:
     return peer.get("remedy") or peer["hint"]
 
 
-def print_remedies(peers: "Iterable[PeerInfo]") -> None:
+def print_remedies(peers: Iterable[PeerInfo]) -> None:
     """Print each remedy once, with the peers that it applies to."""
     names: dict[str, list[str]] = {}
     for peer in peers:
@@ -129,13 +129,13 @@ def print_remedies(peers: "Iterable[PeerInfo]") -> None:
         output.print_lines(f"to fix {', '.join(affected)}: {diagnostics.with_home_options(remedy)}")
 
 
-def older_release(peer: "PeerInfo") -> str:
+def older_release(peer: PeerInfo) -> str:
     """Describe the features that the peer's release is missing, or return an empty string."""
     lacks = peer["lacks"]
     return f"older release {peer['release']}, without {', '.join(lacks)}" if lacks else ""
 
 
-def _next_step(peer: "PeerInfo") -> str:
+def _next_step(peer: PeerInfo) -> str:
     """State which side has to reconnect."""
     is_ours = peer["next_try_s"] is not None or peer["state"] == "dialling"
     return "this node keeps retrying" if is_ours else "waiting for the peer to connect"

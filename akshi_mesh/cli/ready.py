@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import AgentInfo, NodeStatus
 
 
-def print_ready(session: Session, status: "NodeStatus") -> None:
+def print_ready(session: Session, status: NodeStatus) -> None:
     """Print the DID, listen address and agents of a node that has just started."""
     listening = f"listens on {status['listen']}" if status["listen"] else "does not listen"
     names = ", ".join(map(_agent, status["agents"])) or "none"
@@ -26,6 +26,6 @@ def print_ready(session: Session, status: "NodeStatus") -> None:
         output.note("to see it in your browser: akshi-node dashboard")
 
 
-def _agent(agent: "AgentInfo") -> str:
+def _agent(agent: AgentInfo) -> str:
     """Format an agent's name, adding the reason if it is not running."""
     return f"{agent['name']} ({agent['state']}: {agent['why']})" if agent["why"] else agent["name"]

@@ -2,7 +2,7 @@
 
 import shlex
 from collections.abc import Callable, Mapping, Sequence
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import click
 
@@ -10,7 +10,6 @@ from akshi_mesh.api.options import Option
 from akshi_mesh.cli import output
 from akshi_mesh.presentation import diagnostics, human
 
-RowT = TypeVar("RowT", bound=Mapping[str, Any])
 Before = Annotated[
     str | None, Option(metavar="CURSOR", help="Continue at this cursor, from the previous page.")
 ]
@@ -50,7 +49,7 @@ def same_command(**changed: object) -> str:
     return shlex.join([diagnostics.PROGRAM, *names, *arguments, *options])
 
 
-def page_at(
+def page_at[RowT: Mapping[str, Any]](
     fetch: Callable[..., Sequence[RowT]], *, before: str | None, limit: int
 ) -> tuple[Sequence[RowT], str | None]:
     """Return the page at the cursor `before`, and the next page's cursor if there is one."""

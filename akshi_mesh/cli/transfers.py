@@ -15,7 +15,6 @@ from akshi_mesh.presentation import human
 
 if TYPE_CHECKING:
     from akshi_mesh.client import File, OnProgress, TransferProgress
-    from akshi_mesh.client.requests import ResultT
 
 REDRAW_S: Final = 0.1
 Destination = Annotated[
@@ -23,7 +22,7 @@ Destination = Annotated[
 ]
 
 
-def file_at(path: str) -> "File":
+def file_at(path: str) -> File:
     """Return the file at `path`, or standard input for "-"."""
     from akshi_mesh.client import File
 
@@ -35,11 +34,11 @@ def describe_file(file: Mapping[str, Any]) -> str:
 
 
 @contextmanager
-def transfer_progress() -> "Iterator[OnProgress]":
+def transfer_progress() -> Iterator[OnProgress]:
     """Yield an `on_progress` callback that updates one line on a terminal."""
     drawn_s = -math.inf
 
-    def show(progress: "TransferProgress") -> None:
+    def show(progress: TransferProgress) -> None:
         nonlocal drawn_s
         if time.monotonic() - drawn_s >= REDRAW_S:
             drawn_s = time.monotonic()
@@ -50,14 +49,14 @@ def transfer_progress() -> "Iterator[OnProgress]":
         yield show
 
 
-def write_with_files(
-    session: Session, journal: str, paths: Mapping[str, str], write: "Callable[..., ResultT]"
-) -> "ResultT":
+def write_with_files[ResultT](
+    session: Session, journal: str, paths: Mapping[str, str], write: Callable[..., ResultT]
+) -> ResultT:
     """Upload the file for each field, and pass the uploads to `write` as `files`."""
     from akshi_mesh.client.requests import run_blocking
     from akshi_mesh.client.uploads import uploaded
 
-    async def upload_and_write() -> "ResultT":
+    async def upload_and_write() -> ResultT:
         files = list(map(file_at, paths.values()))
         async with uploaded(session.node()._requests, journal, files, show) as sources:
             return write(files=dict(zip(paths, sources, strict=True)))

@@ -107,9 +107,7 @@ def _copy_sheet(
     return outcome
 
 
-async def _texts(
-    readers: Readers, file: IO[bytes], name: str, form: str
-) -> AsyncGenerator[str, None]:
+async def _texts(readers: Readers, file: IO[bytes], name: str, form: str) -> AsyncGenerator[str]:
     async def read(offset: int, size_bytes: int) -> FilePiece:
         status = os.fstat(file.fileno())
         data = os.pread(file.fileno(), size_bytes, offset)

@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 from akshi_mesh.api.connection import Place, Suspending
-from akshi_mesh.api.operation import Operation
+from akshi_mesh.api.operation import Event, Operation
 from akshi_mesh.client.batch.api import MapOptions, MapResult
 from akshi_mesh.client.files import Files
 from akshi_mesh.client.handles import AsyncTaskHandle, send_task
 from akshi_mesh.client.journals import AsyncJournalMixin
-from akshi_mesh.client.requests import P, RequestSender, ResultT, check_operation
-from akshi_mesh.client.streams import EventStream, EventT
+from akshi_mesh.client.requests import RequestSender, check_operation
+from akshi_mesh.client.streams import EventStream
 from akshi_mesh.client.tasks import (
     MessageOptions,
     OnQuestion,
@@ -28,16 +28,15 @@ if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
     from akshi_mesh.client.records import AsyncRecords
-    from akshi_mesh.client.values import ValueT
 
 
 class AsyncClient(AsyncJournalMixin):
     """An async client for trio and asyncio. Any number of tasks can use it concurrently."""
 
-    def __init__(self, place: "Place", *, token: str, patience_s: float) -> None:
+    def __init__(self, place: Place, *, token: str, patience_s: float) -> None:
         self._requests = RequestSender(place, token, Suspending(), patience_s)
 
-    async def call(
+    async def call[**P, ResultT](
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         """Call `operation` on the node and return its result.
@@ -51,24 +50,24 @@ class AsyncClient(AsyncJournalMixin):
         found: ResultT = await self._requests.call(operation, operation.bind(*args, **kwargs))
         return found
 
-    def events(
+    def events[**P, EventT: Event](
         self, operation: Operation[P, Iterator[EventT]], /, *args: P.args, **kwargs: P.kwargs
-    ) -> "EventStream[EventT]":
+    ) -> EventStream[EventT]:
         """Return an async iterator over a streaming operation, such as `approvals.watch`."""
         check_operation(operation)
         return EventStream(self._requests, operation, operation.bind(*args, **kwargs))
 
     @overload
-    def records(self, journal: str, cls: None = None) -> "AsyncRecords[dict[str, Any]]": ...
+    def records(self, journal: str, cls: None = None) -> AsyncRecords[dict[str, Any]]: ...
 
     @overload
-    def records(
-        self, journal: str, cls: "type[ValueT]", *, store_validated: bool | None = None
-    ) -> "AsyncRecords[ValueT]": ...
+    def records[ValueT = Any](
+        self, journal: str, cls: type[ValueT], *, store_validated: bool | None = None
+    ) -> AsyncRecords[ValueT]: ...
 
     def records(
         self, journal: str, cls: type[Any] | None = None, *, store_validated: bool | None = None
-    ) -> "AsyncRecords[Any]":
+    ) -> AsyncRecords[Any]:
         """Return the records of a journal, as dicts or as instances of `cls`.
 
         The class is a dataclass, a TypedDict or a pydantic model. An update stores what its
@@ -150,24 +149,24 @@ class AsyncClient(AsyncJournalMixin):
         return await session.reply_and_wait(task_id, text, question_id)
 
     @overload
-    async def request(
+    async def request[ValueT = Any](
         self,
         agent: str,
         data: object,
         *,
-        returns: "type[ValueT] | None",
+        returns: type[ValueT] | None,
         **options: Unpack[RequestOptions],
-    ) -> "ValueT": ...
+    ) -> ValueT: ...
 
     @overload
-    async def request(
+    async def request[ValueT = Any](
         self,
         agent: str,
         data: object,
         *,
-        returns: "TypeForm[ValueT]",
+        returns: TypeForm[ValueT],
         **options: Unpack[RequestOptions],
-    ) -> "ValueT": ...
+    ) -> ValueT: ...
 
     @overload
     async def request(
@@ -196,26 +195,26 @@ class AsyncClient(AsyncJournalMixin):
         return await request_value(self._requests, agent, data, returns, options)
 
     @overload
-    async def request_all(
+    async def request_all[ValueT = Any](
         self,
         agent: str,
         data: object,
         *,
         wait_s: float,
-        returns: "type[ValueT] | None",
+        returns: type[ValueT] | None,
         **options: Unpack[MessageOptions],
-    ) -> "dict[str, ValueT | Error]": ...
+    ) -> dict[str, ValueT | Error]: ...
 
     @overload
-    async def request_all(
+    async def request_all[ValueT = Any](
         self,
         agent: str,
         data: object,
         *,
         wait_s: float,
-        returns: "TypeForm[ValueT]",
+        returns: TypeForm[ValueT],
         **options: Unpack[MessageOptions],
-    ) -> "dict[str, ValueT | Error]": ...
+    ) -> dict[str, ValueT | Error]: ...
 
     @overload
     async def request_all(
@@ -322,7 +321,7 @@ class AsyncClient(AsyncJournalMixin):
         state: Path | str,
         returns: object = None,
         **options: Unpack[MapOptions],
-    ) -> AsyncGenerator[MapResult, None]:
+    ) -> AsyncGenerator[MapResult]:
         """Send a task for each input, and yield the results in order, including failures.
 
         The batch advances only while you iterate. Repeat the call to resume it: every result is

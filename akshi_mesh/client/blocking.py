@@ -10,15 +10,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, cast, overload
 
 from akshi_mesh.api.connection import Blocking, LocalNode, NoNode, Place
-from akshi_mesh.api.operation import Operation
+from akshi_mesh.api.operation import Event, Operation
 from akshi_mesh.client.asynchronous import AsyncClient
 from akshi_mesh.client.batch.api import MapOptions, MapResult
 from akshi_mesh.client.files import Files
 from akshi_mesh.client.generated import GeneratedClientMixin
 from akshi_mesh.client.handles import TaskHandle
 from akshi_mesh.client.journals import JournalMixin
-from akshi_mesh.client.requests import P, RequestSender, ResultT, check_operation, run_blocking
-from akshi_mesh.client.streams import EventStream, EventT
+from akshi_mesh.client.requests import RequestSender, check_operation, run_blocking
+from akshi_mesh.client.streams import EventStream
 from akshi_mesh.client.tasks import (
     OnQuestion,
     RequestOptions,
@@ -29,7 +29,6 @@ from akshi_mesh.client.tasks import (
 
 if TYPE_CHECKING:
     from akshi_mesh.client.records import Records
-    from akshi_mesh.client.values import ValueT
     from akshi_mesh.process.home import Home  # it cannot be imported on Windows
 
 
@@ -43,14 +42,14 @@ class _Twin(AsyncClient):
 class Client(GeneratedClientMixin, JournalMixin):
     """A blocking client. It reuses its connections, and is safe across threads and forks."""
 
-    def __init__(self, place: "Path | Place", *, token: str, patience_s: float = 0.0) -> None:
+    def __init__(self, place: Path | Place, *, token: str, patience_s: float = 0.0) -> None:
         """Create a client for the node at `place`, such as the path of its socket."""
         found = LocalNode(place) if isinstance(place, Path) else place
         self._requests = RequestSender(found, token, Blocking(), patience_s)
         self._twin = _Twin(self._requests)
 
     @classmethod
-    def at(cls, home: "Home") -> Self:
+    def at(cls, home: Home) -> Self:
         """Return a client for the node in `home`.
 
         Raises:
@@ -58,7 +57,7 @@ class Client(GeneratedClientMixin, JournalMixin):
         """
         return cls(home.socket_path, token=token_of(home))
 
-    def call(
+    def call[**P, ResultT](
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         """Call `operation` and return its result. A streaming operation returns an iterator.
@@ -74,16 +73,16 @@ class Client(GeneratedClientMixin, JournalMixin):
         return cast(ResultT, run_blocking(self._requests.call(operation, passed)))
 
     @overload
-    def records(self, journal: str, cls: None = None) -> "Records[dict[str, Any]]": ...
+    def records(self, journal: str, cls: None = None) -> Records[dict[str, Any]]: ...
 
     @overload
-    def records(
-        self, journal: str, cls: "type[ValueT]", *, store_validated: bool | None = None
-    ) -> "Records[ValueT]": ...
+    def records[ValueT = Any](
+        self, journal: str, cls: type[ValueT], *, store_validated: bool | None = None
+    ) -> Records[ValueT]: ...
 
     def records(
         self, journal: str, cls: type[Any] | None = None, *, store_validated: bool | None = None
-    ) -> "Records[Any]":
+    ) -> Records[Any]:
         """Return the records of a journal. See `AsyncClient.records`."""
         from akshi_mesh.client.records import AsyncRecords, Records
 
@@ -143,7 +142,7 @@ class Client(GeneratedClientMixin, JournalMixin):
         state: Path | str,
         returns: object = None,
         **options: Unpack[MapOptions],
-    ) -> Generator[MapResult, None, None]:
+    ) -> Generator[MapResult]:
         """Send a task for each input, and yield the results in order. See `AsyncClient.map`."""
         from akshi_mesh.client.batch.runner import BatchRunner
 
@@ -160,11 +159,11 @@ class Client(GeneratedClientMixin, JournalMixin):
         self._requests.close()
 
 
-async def next_of(items: AsyncIterator[ResultT]) -> ResultT:
+async def next_of[ResultT](items: AsyncIterator[ResultT]) -> ResultT:
     return await anext(items)
 
 
-def blocking_events(events: EventStream[EventT]) -> Iterator[EventT]:
+def blocking_events[EventT: Event](events: EventStream[EventT]) -> Iterator[EventT]:
     try:
         while True:
             try:
@@ -176,7 +175,7 @@ def blocking_events(events: EventStream[EventT]) -> Iterator[EventT]:
         events.close()
 
 
-def token_of(home: "Home") -> str:
+def token_of(home: Home) -> str:
     try:
         return home.token_path.read_text(encoding="ascii").strip()
     except (OSError, UnicodeDecodeError) as failure:

@@ -21,7 +21,7 @@ def connect(
     token: str | None = None,
     home: Path | str | None = None,
     patience_s: float = PATIENCE_S,
-) -> "Connecting":
+) -> Connecting:
     """Connect to a node. Use `with` to get a `Client`, or `async with` to get an `AsyncClient`.
 
     Args:
@@ -69,7 +69,7 @@ def _checked(token: str) -> str:
 class Connecting:
     """A context manager that creates a `Client` or `AsyncClient`, and closes it on exit."""
 
-    def __init__(self, place: "Place", token: str, patience_s: float) -> None:
+    def __init__(self, place: Place, token: str, patience_s: float) -> None:
         self._client = partial(Client, place, token=token, patience_s=patience_s)
         self._async_client = partial(AsyncClient, place, token=token, patience_s=patience_s)
         self._entered: list[Client | AsyncClient] = []

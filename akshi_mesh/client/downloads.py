@@ -240,7 +240,7 @@ class _Unbuffered(io.RawIOBase):
     def seekable(self) -> bool:
         return True
 
-    def readinto(self, buffer: "WriteableBuffer") -> int:
+    def readinto(self, buffer: WriteableBuffer) -> int:
         view = memoryview(buffer)
         data = run_blocking(self._reader.read(len(view)))
         view[: len(data)] = data

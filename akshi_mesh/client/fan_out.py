@@ -81,7 +81,7 @@ async def request_each(
 
 async def _send(
     session: TaskSession, agent: str, content: dict[str, Any], options: MessageOptions
-) -> "TaskInfo | Error":
+) -> TaskInfo | Error:
     """Send one of the tasks, and return it, or else the reason why it was not sent."""
     if left_s := session.left_s():
         expiring = {**options, "expires_s": left_s + EXPIRY_MARGIN_S}
@@ -94,7 +94,7 @@ async def _send(
     return error
 
 
-async def _completed_or_canceled(session: TaskSession, task: "TaskInfo") -> "TaskInfo":
+async def _completed_or_canceled(session: TaskSession, task: TaskInfo) -> TaskInfo:
     """Return the task if it has completed by now. Otherwise cancel it, and raise the reason."""
     try:
         return await session.completed(await session.get(task["id"]))

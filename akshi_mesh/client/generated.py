@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from akshi_mesh.client.asynchronous import AsyncClient
     from akshi_mesh.client.handles import AsyncTaskHandle
     from akshi_mesh.client.uploads import File
-    from akshi_mesh.client.values import ValueT
     from akshi_mesh.features.journal.operations import (
         AppendedEntry,
         ErasureReport,
@@ -34,7 +33,7 @@ if TYPE_CHECKING:
 
 
 class GeneratedClientMixin:
-    _twin: "AsyncClient"
+    _twin: AsyncClient
 
     def append(
         self,
@@ -43,9 +42,9 @@ class GeneratedClientMixin:
         *,
         tag: str = "",
         idempotency_key: str | None = None,
-        files: "Iterable[File | Path | str]" = (),
+        files: Iterable[File | Path | str] = (),
         on_progress: OnProgress | None = None,
-    ) -> "AppendedEntry":
+    ) -> AppendedEntry:
         """Write an entry to a journal as the node, and return it.
 
         See `AsyncClient.append`.
@@ -70,7 +69,7 @@ class GeneratedClientMixin:
         """
         return run_blocking(self._twin.wait_synced(subject, peer, wait_s=wait_s, files=files))
 
-    def erase(self, journal: str, *entries: str) -> "ErasureReport":
+    def erase(self, journal: str, *entries: str) -> ErasureReport:
         """Permanently erase up to 256 entries, each named by its `id` or `place`.
 
         See `AsyncClient.erase`.
@@ -130,23 +129,23 @@ class GeneratedClientMixin:
         )
 
     @overload
-    def request(
+    def request[ValueT = Any](
         self,
         agent: str,
         data: object,
         *,
-        returns: "type[ValueT] | None",
+        returns: type[ValueT] | None,
         **options: Unpack[RequestOptions],
-    ) -> "ValueT": ...
+    ) -> ValueT: ...
     @overload
-    def request(
+    def request[ValueT = Any](
         self,
         agent: str,
         data: object,
         *,
-        returns: "TypeForm[ValueT]",
+        returns: TypeForm[ValueT],
         **options: Unpack[RequestOptions],
-    ) -> "ValueT": ...
+    ) -> ValueT: ...
     @overload
     def request(
         self, agent: str, data: object, *, returns: object = None, **options: Unpack[RequestOptions]
@@ -164,25 +163,25 @@ class GeneratedClientMixin:
         return run_blocking(running)
 
     @overload
-    def request_all(
+    def request_all[ValueT = Any](
         self,
         agent: str,
         data: object,
         *,
         wait_s: float,
-        returns: "type[ValueT] | None",
+        returns: type[ValueT] | None,
         **options: Unpack[MessageOptions],
-    ) -> "dict[str, ValueT | Error]": ...
+    ) -> dict[str, ValueT | Error]: ...
     @overload
-    def request_all(
+    def request_all[ValueT = Any](
         self,
         agent: str,
         data: object,
         *,
         wait_s: float,
-        returns: "TypeForm[ValueT]",
+        returns: TypeForm[ValueT],
         **options: Unpack[MessageOptions],
-    ) -> "dict[str, ValueT | Error]": ...
+    ) -> dict[str, ValueT | Error]: ...
     @overload
     def request_all(
         self,
@@ -248,9 +247,9 @@ class GeneratedClientMixin:
 
 
 class GeneratedTaskHandleMixin:
-    _twin: "AsyncTaskHandle"
+    _twin: AsyncTaskHandle
 
-    def info(self) -> "TaskInfo":
+    def info(self) -> TaskInfo:
         """Return all that the node knows about the task now, such as `why` it is waiting.
 
         See `AsyncTaskHandle.info`.
@@ -265,21 +264,21 @@ class GeneratedTaskHandleMixin:
         return run_blocking(self._twin.state())
 
     @overload
-    def result(
+    def result[ValueT = Any](
         self,
         *,
-        returns: "type[ValueT] | None",
+        returns: type[ValueT] | None,
         wait_s: float | None = None,
         on_question: OnQuestion | None = None,
-    ) -> "ValueT": ...
+    ) -> ValueT: ...
     @overload
-    def result(
+    def result[ValueT = Any](
         self,
         *,
-        returns: "TypeForm[ValueT]",
+        returns: TypeForm[ValueT],
         wait_s: float | None = None,
         on_question: OnQuestion | None = None,
-    ) -> "ValueT": ...
+    ) -> ValueT: ...
     @overload
     def result(
         self,

@@ -2,12 +2,10 @@
 
 import builtins
 from collections.abc import Coroutine, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Generic, overload
+from typing import TYPE_CHECKING, Any, overload
 from uuid import UUID
 
 from akshi_mesh.client.files import OnProgress
-from akshi_mesh.client.record_batches import IdT
-from akshi_mesh.client.record_streams import T
 from akshi_mesh.client.requests import run_blocking
 from akshi_mesh.features.records.operations import (
     BatchErasure,
@@ -34,8 +32,8 @@ else:
     )
 
 
-class GeneratedRecordsMixin(Generic[T]):
-    _twin: "AsyncRecords[T]"
+class GeneratedRecordsMixin[T]:
+    _twin: AsyncRecords[T]
 
     def get(self, record_id: str | UUID, *, version: str | None = None) -> Record[T] | None:
         """Return a record, now or as `version` showed it, or None if it is missing or deleted.
@@ -139,7 +137,7 @@ class GeneratedRecordsMixin(Generic[T]):
             )
         )
 
-    def update_many(
+    def update_many[IdT: str | UUID](
         self,
         updates: Mapping[IdT, T | Mapping[str, object]],
         *,

@@ -18,7 +18,6 @@ from sync.tasks.states import TaskState
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-    from akshi_mesh.client.values import ValueT
     from akshi_mesh.features.task.operations import TaskInfo
 
 
@@ -45,7 +44,7 @@ class AsyncTaskHandle:
     def __repr__(self) -> str:
         return f"<AsyncTaskHandle {self.id}>"
 
-    async def info(self) -> "TaskInfo":
+    async def info(self) -> TaskInfo:
         """Return all that the node knows about the task now, such as `why` it is waiting."""
         return await self._session().get(self.id)
 
@@ -54,22 +53,22 @@ class AsyncTaskHandle:
         return TaskState((await self.info())["state"])
 
     @overload
-    async def result(
+    async def result[ValueT = Any](
         self,
         *,
-        returns: "type[ValueT] | None",
+        returns: type[ValueT] | None,
         wait_s: float | None = None,
         on_question: OnQuestion | None = None,
-    ) -> "ValueT": ...
+    ) -> ValueT: ...
 
     @overload
-    async def result(
+    async def result[ValueT = Any](
         self,
         *,
-        returns: "TypeForm[ValueT]",
+        returns: TypeForm[ValueT],
         wait_s: float | None = None,
         on_question: OnQuestion | None = None,
-    ) -> "ValueT": ...
+    ) -> ValueT: ...
 
     @overload
     async def result(

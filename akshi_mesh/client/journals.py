@@ -38,12 +38,12 @@ class JournalMixin:
 
     def open(
         self,
-        entry: "EntryInfo | File",
+        entry: EntryInfo | File,
         index: int = 0,
         *,
         wait_s: float = FETCH_WAIT_S,
         on_progress: OnProgress | None = None,
-    ) -> "FileDownload":
+    ) -> FileDownload:
         """Open a file of an entry for reading. See `AsyncClient.open`."""
         from akshi_mesh.client.downloads import FileDownload, open_file
 
@@ -58,7 +58,7 @@ class JournalMixin:
         tag: str = "*",
         latest: bool = False,
         on_note: Callable[[str], object] | None = None,
-    ) -> "Iterator[EntryInfo]":
+    ) -> Iterator[EntryInfo]:
         """Yield a journal's entries in order. See `AsyncClient.read`."""
         from akshi_mesh.features.journal import operations
 
@@ -80,7 +80,7 @@ class JournalMixin:
         wait: bool = True,
         on_removed: OnRemoved | None = None,
         erasures: bool = False,
-    ) -> "Iterator[FeedEntry]":
+    ) -> Iterator[FeedEntry]:
         """Yield a journal's entries as they arrive. See `AsyncClient.follow`."""
         from akshi_mesh.features.journal import operations
 
@@ -111,9 +111,9 @@ class AsyncJournalMixin:
         *,
         tag: str = "",
         idempotency_key: str | None = None,
-        files: "Iterable[File | Path | str]" = (),
+        files: Iterable[File | Path | str] = (),
         on_progress: OnProgress | None = None,
-    ) -> "AppendedEntry":
+    ) -> AppendedEntry:
         """Write an entry to a journal as the node, and return it.
 
         It can have up to 16 `files` of 1 GiB each. `on_progress` receives a `TransferProgress`.
@@ -129,7 +129,7 @@ class AsyncJournalMixin:
         """
         from akshi_mesh.features.journal import operations
 
-        async def write(sources: "Sequence[FileSource]" = ()) -> "AppendedEntry":
+        async def write(sources: Sequence[FileSource] = ()) -> AppendedEntry:
             arguments = operations.append.bind(
                 journal, text, tag=tag, idempotency_key=idempotency_key, files=sources
             )
@@ -146,12 +146,12 @@ class AsyncJournalMixin:
 
     async def open(
         self,
-        entry: "EntryInfo | File",
+        entry: EntryInfo | File,
         index: int = 0,
         *,
         wait_s: float = FETCH_WAIT_S,
         on_progress: OnProgress | None = None,
-    ) -> "AsyncFileDownload":
+    ) -> AsyncFileDownload:
         """Open a file of an entry, or a `File` that was read from a record.
 
         Raises:
@@ -186,7 +186,7 @@ class AsyncJournalMixin:
 
         return await wait_synced(self._requests, subject, peer, wait_s, files=files)
 
-    async def erase(self, journal: str, *entries: str) -> "ErasureReport":
+    async def erase(self, journal: str, *entries: str) -> ErasureReport:
         """Permanently erase up to 256 entries, each named by its `id` or `place`.
 
         Peers also erase the entries that this node wrote. Call this again to see which of them
@@ -205,7 +205,7 @@ class AsyncJournalMixin:
         tag: str = "*",
         latest: bool = False,
         on_note: Callable[[str], object] | None = None,
-    ) -> "AsyncIterator[EntryInfo]":
+    ) -> AsyncIterator[EntryInfo]:
         """Yield all of a journal's entries in the order of their timestamps.
 
         Each is a dict with keys such as `id`, `at_ms`, `writer`, `tag` and `text`. If a peer shows
@@ -240,7 +240,7 @@ class AsyncJournalMixin:
         wait: bool = True,
         on_removed: OnRemoved | None = None,
         erasures: bool = False,
-    ) -> "EntryStream":
+    ) -> EntryStream:
         """Yield all of a journal's entries in the order of their arrival, and wait for more.
 
         If the connection breaks or the node restarts, this reconnects and continues.
@@ -270,7 +270,7 @@ class AsyncJournalMixin:
 
 
 class _Batches(Protocol):
-    async def __anext__(self) -> "FeedBatch": ...
+    async def __anext__(self) -> FeedBatch: ...
 
     def close(self) -> None: ...
 
@@ -311,7 +311,7 @@ class EntryStream:
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> "FeedEntry":
+    async def __anext__(self) -> FeedEntry:
         while not self._entries:
             batch = await anext(self._batches)
             self._awaits_position = False
@@ -323,7 +323,7 @@ class EntryStream:
         self._batches.close()
 
 
-def _report(notes: "list[Note]", journal: str, on_note: Callable[[str], object] | None) -> None:
+def _report(notes: list[Note], journal: str, on_note: Callable[[str], object] | None) -> None:
     for note in notes:
         if on_note is not None:
             on_note(note["text"])
@@ -333,16 +333,14 @@ def _report(notes: "list[Note]", journal: str, on_note: Callable[[str], object] 
 
 
 def _all_entries(
-    batches: "Generator[FeedBatch, None, None]", journal: str, on_removed: OnRemoved | None
-) -> "Iterator[FeedEntry]":
+    batches: Generator[FeedBatch], journal: str, on_removed: OnRemoved | None
+) -> Iterator[FeedEntry]:
     with closing(batches):
         for batch in batches:
             yield from _entries_of(batch, journal, on_removed)
 
 
-def _entries_of(
-    batch: "FeedBatch", journal: str, on_removed: OnRemoved | None
-) -> "list[FeedEntry]":
+def _entries_of(batch: FeedBatch, journal: str, on_removed: OnRemoved | None) -> list[FeedEntry]:
     """Return the entries of `batch`, after reporting any that are missing."""
     texts = [note["text"] for note in batch.notes]
     if batch.removed and on_removed is not None:

@@ -20,7 +20,7 @@ class NoticeLog:
         self._of_queries: set[tuple[str, str]] = set()  # another read does not end these
 
     def update(
-        self, access: Literal["read", "write"], journal: str, notices: "Sequence[Note]"
+        self, access: Literal["read", "write"], journal: str, notices: Sequence[Note]
     ) -> None:
         """Log the new ones among `notices`, which are all that now apply to such an access."""
         if not notices:

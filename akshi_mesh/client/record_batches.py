@@ -3,13 +3,11 @@
 import hashlib
 import json
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Final, TypeVar
-from uuid import UUID
+from typing import Final
 
 from akshi_mesh.client.uploads import File, description_of
 from akshi_mesh.features.records.operations import UPDATES_MAX, BatchErasure, RecordUpdate
 
-IdT = TypeVar("IdT", bound=str | UUID)
 REQUEST_BYTES_MAX: Final = 250_000  # the node accepts 1 MiB, which leaves space for defaults
 _LATER_KEYS_BYTES: Final = 40  # for the keys `unchanged` and `cleared` themselves
 

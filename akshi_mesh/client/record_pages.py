@@ -1,14 +1,11 @@
 """Join the pages of a list of records, while others may change the records between two pages."""
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from akshi_mesh.features.records.operations import RecordInfo, RecordPage
 
-T = TypeVar("T")
 
-
-class PagedList(Generic[T]):
+class PagedList[T]:
     """Until it `is_complete`, request the page that follows `after`, and `add` it.
 
     Before the list ends, it reads the node's catch-up pages, which replace or remove the records

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Self
 
 from akshi_mesh.client.requests import run_blocking
 from akshi_mesh.client.streams import EventStream
@@ -19,11 +19,9 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
 else:
     from sandbox.sdk.python.akshi_schema.records import Record
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
-class RecordChange(Generic[T]):
+class RecordChange[T]:
     """A record's current state, which is None if it was deleted or erased."""
 
     id: str
@@ -31,14 +29,14 @@ class RecordChange(Generic[T]):
     position: str
 
 
-class ChangeStream(Generic[T]):
+class ChangeStream[T]:
     """The async iterator that `AsyncRecords.watch` returns. Close it with ``async with``."""
 
     def __init__(
         self,
-        batches: "EventStream[ChangeBatch]",
+        batches: EventStream[ChangeBatch],
         journal: str,
-        fitting: "Callable[[RecordInfo], Awaitable[Record[T] | None]]",
+        fitting: Callable[[RecordInfo], Awaitable[Record[T] | None]],
         after: str,
     ) -> None:
         self._batches = batches
@@ -83,7 +81,7 @@ class ChangeStream(Generic[T]):
         self._batches.close()
 
 
-def blocking_changes(stream: ChangeStream[T]) -> Generator[RecordChange[T], None, None]:
+def blocking_changes[T](stream: ChangeStream[T]) -> Generator[RecordChange[T]]:
     with closing(stream):
         while True:
             try:
@@ -93,7 +91,7 @@ def blocking_changes(stream: ChangeStream[T]) -> Generator[RecordChange[T], None
             yield change
 
 
-def report(journal: str, notes: "Iterable[Note]") -> None:
+def report(journal: str, notes: Iterable[Note]) -> None:
     """Issue each distinct note as a warning about the line that called the client."""
     for text, hint in dict.fromkeys((note["text"], note["hint"]) for note in notes):
         level = 1

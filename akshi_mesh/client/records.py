@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, cast, overload
+from typing import TYPE_CHECKING, Any, cast, overload
 from uuid import UUID, uuid4
 
 from akshi_mesh.api.errors import BadRequest, NotFound, RecordConflict
@@ -17,17 +17,11 @@ from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload, open_fi
 from akshi_mesh.client.errors import InvalidRecord, PartlyWritten
 from akshi_mesh.client.files import FETCH_WAIT_S, OnProgress
 from akshi_mesh.client.generated_records import GeneratedRecordsMixin
-from akshi_mesh.client.record_batches import IdT, batch_key, batches_of, joined_erasures
+from akshi_mesh.client.record_batches import batch_key, batches_of, joined_erasures
 from akshi_mesh.client.record_files import files_uploaded, files_written_back, keep_own_files
 from akshi_mesh.client.record_pages import PagedList
-from akshi_mesh.client.record_streams import (
-    ChangeStream,
-    RecordChange,
-    T,
-    blocking_changes,
-    report,
-)
-from akshi_mesh.client.requests import P, RequestSender, ResultT, run_blocking
+from akshi_mesh.client.record_streams import ChangeStream, RecordChange, blocking_changes, report
+from akshi_mesh.client.requests import RequestSender, run_blocking
 from akshi_mesh.client.streams import EventStream
 from akshi_mesh.client.uploads import description_of
 from akshi_mesh.errors import Error, UsageError
@@ -75,7 +69,7 @@ else:
     )
 
 
-class AsyncRecords(Generic[T]):
+class AsyncRecords[T]:
     """The records of one journal, from `AsyncClient.records`.
 
     If this node may be missing changes, or peers refuse its own, calls issue a `RuntimeWarning`.
@@ -347,7 +341,7 @@ class AsyncRecords(Generic[T]):
             )
         return self._written([info])[0]
 
-    async def update_many(
+    async def update_many[IdT: str | UUID](
         self,
         updates: Mapping[IdT, T | Mapping[str, object]],
         *,
@@ -575,14 +569,14 @@ class AsyncRecords(Generic[T]):
         report(self.journal, (note for info in infos for note in info["notes"]))
         return [from_info(RecordWrite, info) for info in infos]
 
-    async def _call(
+    async def _call[**P, ResultT](
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         result: ResultT = await self._requests.call(operation, operation.bind(*args, **kwargs))
         return result
 
 
-class Records(GeneratedRecordsMixin[T]):
+class Records[T](GeneratedRecordsMixin[T]):
     """The records of one journal, from `Client.records`."""
 
     journal: str
@@ -603,9 +597,7 @@ class Records(GeneratedRecordsMixin[T]):
         opening = self._twin.open(record_id, field, wait_s=wait_s, on_progress=on_progress)
         return FileDownload(run_blocking(opening))
 
-    def watch(
-        self, *, after: str = "", wait: bool = True
-    ) -> Generator[RecordChange[T], None, None]:
+    def watch(self, *, after: str = "", wait: bool = True) -> Generator[RecordChange[T]]:
         """Yield every record, and then each change. See `AsyncRecords.watch`."""
         stream = self._twin.watch(after=after, wait=wait)
         return blocking_changes(run_blocking(stream.__aenter__()))

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, ParamSpec, Self, TypeVar, cast
+from typing import Any, Final, Self, cast
 
 from akshi_mesh.api.connection import CONNECT_S, LocalNode, NodeConnection, NoNode, Place, Waits
 from akshi_mesh.api.encoding import decode, plain
@@ -39,9 +39,6 @@ from akshi_mesh.http.messages import write_head
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, blob_at, fits_inline, kind_of
 from sandbox.formats.hints import run_on
 
-P = ParamSpec("P")
-ResultT = TypeVar("ResultT")
-
 AGAIN_S: Final = 0.5  # delay between reconnection attempts
 DATA_INLINE_BYTES_MAX: Final = 48 << 10  # leaves room in the envelope for text and metadata
 _PROXY_ERRORS: Final = {502, 503, 504}  # returned by a proxy that cannot reach the node
@@ -52,7 +49,7 @@ _ENCODER: Final = json.JSONEncoder(default=plain)
 class RequestSender:
     """Sends a client's requests over a pool of persistent connections."""
 
-    def __init__(self, place: "Place", token: str, waits: "Waits", timeout_s: float) -> None:
+    def __init__(self, place: Place, token: str, waits: Waits, timeout_s: float) -> None:
         self._place = place
         self._headers = [
             (b"host", place.host.encode()),
@@ -199,7 +196,7 @@ class RequestSender:
                     raise InvalidResult(task, "a data part is not valid JSON") from malformed
         return parts
 
-    async def with_retries(
+    async def with_retries[ResultT](
         self, act: Callable[[], Coroutine[Any, Any, ResultT]], *, end_s: float = math.inf
     ) -> ResultT:
         """Call `act`, and retry while the node is unreachable, for up to this client's timeout.
@@ -222,7 +219,7 @@ class RequestSender:
 
     async def open(
         self, operation: Operation[..., Any], passed: Mapping[str, Any]
-    ) -> "NodeConnection":
+    ) -> NodeConnection:
         """Send a request, and return the connection on which its result can be read.
 
         Raises:
@@ -297,18 +294,18 @@ class RequestSender:
             hint = f"upgrade the node if you have not yet, then run: {RESTART}"
         return type(refusal)(f"{OLDER_NODE}: {refusal}", hint=hint)
 
-    async def read(self, connection: "NodeConnection") -> bytes:
+    async def read(self, connection: NodeConnection) -> bytes:
         """Return the next chunk of a response, or b"" at its end."""
         with self._place.failures(connection.timeout_s):
             return await connection.read()
 
-    async def _read_all(self, connection: "NodeConnection") -> bytes:
+    async def _read_all(self, connection: NodeConnection) -> bytes:
         parts = []
         while part := await self.read(connection):
             parts.append(part)
         return b"".join(parts)
 
-    async def _connection(self) -> "NodeConnection":
+    async def _connection(self) -> NodeConnection:
         """Open a connection, or reuse one that became idle while waiting to connect.
 
         Connections are opened one at a time, because the node limits its time on handshakes.
@@ -320,7 +317,7 @@ class RequestSender:
                 connected = await self.waits.run(self._place.connect)
         return self._place.connection(connected, self.waits)
 
-    def _reusable(self) -> "NodeConnection | None":
+    def _reusable(self) -> NodeConnection | None:
         """Return a pooled connection that is still open, or None."""
         with suppress(IndexError):  # another thread took the last one
             while self._idle:
@@ -331,7 +328,7 @@ class RequestSender:
                 kept.close()
         return None
 
-    def keep(self, connection: "NodeConnection") -> None:
+    def keep(self, connection: NodeConnection) -> None:
         """Return a connection to the pool, or close it if its response is not fully read."""
         if connection.is_free:
             self._idle.append(connection)
@@ -361,7 +358,7 @@ class _Slices:
         raise StopAsyncIteration
 
 
-def run_blocking(coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
+def run_blocking[ResultT](coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
     """Run a coroutine that never suspends, without an event loop, and return its result."""
     try:
         coroutine.send(None)

@@ -3,7 +3,7 @@
 import json
 from collections import deque
 from collections.abc import AsyncIterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from akshi_mesh.api.connection import NodeConnection, NoNode
 from akshi_mesh.api.encoding import decode
@@ -11,10 +11,8 @@ from akshi_mesh.api.notices import NOTICES
 from akshi_mesh.api.operation import Event, Operation
 from akshi_mesh.client.requests import RequestSender, expecting_a_node
 
-EventT = TypeVar("EventT", bound=Event)
 
-
-class EventStream(Generic[EventT]):
+class EventStream[EventT: Event]:
     """An async iterator of events that resumes after the last event if the connection breaks.
 
     A stream that modifies state is never requested twice, and raises NoNode instead. Cancelling a

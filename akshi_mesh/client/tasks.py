@@ -22,7 +22,7 @@ from akshi_mesh.client.errors import (
 )
 from akshi_mesh.client.files import Files, upload_files
 from akshi_mesh.client.parts import is_invalid_input, parts_of
-from akshi_mesh.client.requests import RequestSender, ResultT, expecting_a_node
+from akshi_mesh.client.requests import RequestSender, expecting_a_node
 from akshi_mesh.client.streams import EventStream
 from akshi_mesh.errors import Error, UsageError
 from identity.blobs import fits_inline, kind_of
@@ -159,7 +159,7 @@ class TaskSession:
         options: Mapping[str, Any],
         *,
         wait_s: float = BRIEF_WAIT_S,
-    ) -> "TaskInfo":
+    ) -> TaskInfo:
         expires_s = options.get("expires_s")
         if expires_s is not None and not 0 < expires_s < math.inf:
             with before_sending(options):
@@ -169,7 +169,7 @@ class TaskSession:
         arguments = self._operations.send.bind(agent, **passed, wait_s=self.left_s(wait_s))
         may_be_stored = bool(options.get("message_id"))
 
-        async def attempt() -> "TaskInfo":
+        async def attempt() -> TaskInfo:
             nonlocal may_be_stored
             try:
                 return cast("TaskInfo", await self._requests.call(self._operations.send, arguments))
@@ -187,26 +187,26 @@ class TaskSession:
 
     async def reply(
         self, task_id: str, content: dict[str, Any], question_id: str | None
-    ) -> "TaskInfo":
+    ) -> TaskInfo:
         passed = content | {"message_id": os.urandom(16).hex(), "question_id": question_id}
         return await self._call(self._operations.reply, task_id, **passed)
 
-    async def get(self, task_id: str) -> "TaskInfo":
+    async def get(self, task_id: str) -> TaskInfo:
         return await self._call(self._operations.get, task_id)
 
-    async def cancel(self, task_id: str) -> "TaskInfo":
+    async def cancel(self, task_id: str) -> TaskInfo:
         return await self._call(self._operations.cancel, task_id)
 
-    async def recipients(self, target: str) -> "Recipients":
+    async def recipients(self, target: str) -> Recipients:
         return await self._call(self._operations.recipients, target)
 
-    async def result_of(self, task_id: str) -> "TaskInfo":
+    async def result_of(self, task_id: str) -> TaskInfo:
         """Look up a task, and wait as `completed` does."""
         get = self._operations.get
         call = partial(self._requests.call, get, get.bind(task_id))
         return await self.completed(await self._requests.with_retries(call, end_s=self._end_s))
 
-    async def completed(self, task: "TaskInfo") -> "TaskInfo":
+    async def completed(self, task: TaskInfo) -> TaskInfo:
         """Return `task` once it has completed. Raises NotCompleted or TaskTimeout."""
         with expecting_a_node():
             is_final = task["final"]
@@ -227,7 +227,7 @@ class TaskSession:
     def left_s(self, most_s: float = math.inf) -> float:
         return min(most_s, max(0.0, self._end_s - time.monotonic()))
 
-    async def _answer(self, task: "TaskInfo") -> str:
+    async def _answer(self, task: TaskInfo) -> str:
         task = await self.completed(task)
         with expecting_a_node():
             kinds = set(map(kind_of, parts_of(task)))
@@ -235,7 +235,7 @@ class TaskSession:
                 return await self._requests.json_of(task)
             return await self._requests.text_of(task)
 
-    async def _replied(self, task: "TaskInfo") -> "TaskInfo":
+    async def _replied(self, task: TaskInfo) -> TaskInfo:
         """Reply to the task's pending question, if any, and return the updated task."""
         pending = task.get("question")
         if not pending:
@@ -247,10 +247,10 @@ class TaskSession:
         text = await given if isinstance(given, Awaitable) else given
         return await self.reply(task["id"], await self._text_content(text), pending["id"])
 
-    async def _wait(self, task: "TaskInfo", **shown: int) -> "TaskInfo":
+    async def _wait(self, task: TaskInfo, **shown: int) -> TaskInfo:
         wait_s = self.left_s(BRIEF_WAIT_S if self._requests.is_crowded else WAIT_S)
 
-        async def attempt() -> "TaskInfo":
+        async def attempt() -> TaskInfo:
             nonlocal wait_s
             arguments = self._operations.wait.bind(task["id"], wait_s=wait_s, **shown)
             wait_s = 0.0  # a retry must get an answer, even if a proxy cuts off long requests
@@ -264,7 +264,9 @@ class TaskSession:
             unknown = {**task, "why": str(outage), "hint": outage.hint}
             raise TaskTimeout(unknown, self.wait_s) from outage
 
-    async def _call(self, operation: Operation[..., ResultT], *args: Any, **kwargs: Any) -> ResultT:
+    async def _call[ResultT](
+        self, operation: Operation[..., ResultT], *args: Any, **kwargs: Any
+    ) -> ResultT:
         call = partial(self._requests.call, operation, operation.bind(*args, **kwargs))
         result: ResultT = await self._requests.with_retries(call)
         return result

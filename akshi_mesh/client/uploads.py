@@ -14,7 +14,7 @@ from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.api.raw import CHUNK_BYTES, RawBody
 from akshi_mesh.client.files import FETCH_WAIT_S, OnProgress, TransferProgress, unreadable
-from akshi_mesh.client.requests import RequestSender, ResultT
+from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.errors import Error, UsageError
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
@@ -43,7 +43,7 @@ def files_in(given: Any) -> list[File]:
 @asynccontextmanager
 async def uploaded(
     requests: RequestSender, journal: str, files: Sequence[File], on_progress: OnProgress | None
-) -> "AsyncIterator[list[FileSource]]":
+) -> AsyncIterator[list[FileSource]]:
     """Upload `files` for one write. If that is refused, free the quota that they took."""
     from akshi_mesh.features.files import operations
 
@@ -68,7 +68,7 @@ async def uploaded(
 
 async def _store(
     requests: RequestSender, journal: str, file: File, on_progress: OnProgress | None
-) -> "UploadInfo":
+) -> UploadInfo:
     from akshi_mesh.client.downloads import open_file
     from akshi_mesh.features.files.operations import upload
 
@@ -80,7 +80,7 @@ async def _store(
         return copy
 
 
-async def upload_body(
+async def upload_body[ResultT](
     requests: RequestSender,
     operation: Operation[..., ResultT],
     passed: Mapping[str, str],
@@ -110,7 +110,7 @@ class _Source:
         self._modified_ns = 0
         self._done_bytes = 0
 
-    async def run(self, step: Callable[[], ResultT]) -> ResultT:
+    async def run[ResultT](self, step: Callable[[], ResultT]) -> ResultT:
         try:
             return await self._requests.waits.run(step)
         except OSError as failure:  # it must not be mistaken for a failure of the connection

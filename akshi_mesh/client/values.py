@@ -11,10 +11,6 @@ from akshi_mesh.client.errors import InvalidResult
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema import convert
-    from typing_extensions import TypeVar
-
-    # The default applies to `returns=None`, and in a type checker that does not know `TypeForm`.
-    ValueT = TypeVar("ValueT", default=Any)
 else:
     from sandbox.sdk.python.akshi_schema import convert
 

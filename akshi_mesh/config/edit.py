@@ -65,7 +65,7 @@ class ConfigEdit:
         for key in key_path:
             try:
                 found = found[key]
-            except (LookupError, TypeError):
+            except LookupError, TypeError:
                 return default
         return copy.deepcopy(found)
 

@@ -12,7 +12,6 @@ import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import ParamSpec, TypeVar
 
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.api.shapes import NodeStatus
@@ -47,9 +46,6 @@ from sync.tasks.store import TaskStore
 AGENT_GENERATION = 0  # the version of an agent's key; key rotation would increment it
 NONCE_BYTES = 16
 
-P = ParamSpec("P")
-ResultT = TypeVar("ResultT")
-ServiceT = TypeVar("ServiceT")
 Run = Callable[..., Awaitable[object]]
 UseConfig = Callable[[Config], None]
 
@@ -169,13 +165,13 @@ class NodeContext(Providers, ABC):
         return "self" if public_key == self.me else self.trust.name_of(public_key)
 
     @abstractmethod
-    def extended(self, kind: type[ServiceT]) -> ServiceT:
+    def extended[ServiceT](self, kind: type[ServiceT]) -> ServiceT:
         """Return the service of an earlier feature, for the `build` of one that extends it."""
 
     # The services behind these methods are constructed last, so `build` must not call them.
 
     @abstractmethod
-    async def call(
+    async def call[**P, ResultT](
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         """Call an operation of any feature, as the owner."""

@@ -8,7 +8,7 @@ import secrets
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager, nullcontext
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.context.home_hooks import HomeHooks
@@ -25,9 +25,6 @@ if TYPE_CHECKING:
     from akshi_mesh.storage.audit_log import AuditLog
     from identity.trust import TrustStore
 
-P = ParamSpec("P")
-ResultT = TypeVar("ResultT")
-
 
 class StoppedNode:
     """Gives features access to a stopped node's state, loading each part on first use.
@@ -36,7 +33,7 @@ class StoppedNode:
     """
 
     def __init__(
-        self, hooks: HomeHooks, home: Home, read_config: "Callable[[], Config]", database: Database
+        self, hooks: HomeHooks, home: Home, read_config: Callable[[], Config], database: Database
     ) -> None:
         self.home_hooks = hooks
         self.home = home
@@ -53,7 +50,7 @@ class StoppedNode:
             self._services[feature] = self.home_hooks.build_offline(feature, self)
         return self._services[feature]
 
-    async def call(
+    async def call[**P, ResultT](
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         """Run `operation` with the owner's permissions.
@@ -66,11 +63,11 @@ class StoppedNode:
         return result
 
     @cached_property
-    def config(self) -> "Config":
+    def config(self) -> Config:
         return self._read_config()
 
     @cached_property
-    def audit(self) -> "AuditLog":
+    def audit(self) -> AuditLog:
         from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
 
         self.database.create(SCHEMA)
@@ -95,27 +92,27 @@ class StoppedNode:
         return (self.trust if store.fleets else store).name_of(public_key)
 
     @cached_property
-    def trust(self) -> "TrustedNodes":
+    def trust(self) -> TrustedNodes:
         """The trust service. It is shared, so every feature sees every change."""
         trust: TrustedNodes = self.service("trust")
         return trust
 
     @cached_property
-    def _names(self) -> "tuple[bytes, TrustStore]":
+    def _names(self) -> tuple[bytes, TrustStore]:
         from akshi_mesh.process.home import did_of
         from identity.files import load_trust
 
         return did_of(self.home).public_key, load_trust(self.home.path)
 
 
-def call_offline(
+def call_offline[ResultT](
     hooks: HomeHooks,
     home: Home,
-    read_config: "Callable[[], Config]",
+    read_config: Callable[[], Config],
     operation: Operation[..., ResultT],
     arguments: Mapping[str, Any],
     *,
-    upgrade: "Callable[[Home, Database, Callable[[], Config]], None] | None" = None,
+    upgrade: Callable[[Home, Database, Callable[[], Config]], None] | None = None,
 ) -> ResultT:
     """Run `operation` on the database of a stopped node, and return its result.
 
@@ -138,7 +135,7 @@ def call_offline(
 
 
 @contextmanager
-def _erasing(database: "Database") -> Iterator[None]:
+def _erasing(database: Database) -> Iterator[None]:
     """Delete the copy from an upgrade after the block. The node's next start does the rest."""
     from akshi_mesh.storage.erasure import Erasure
     from akshi_mesh.storage.upgrade_copies import delete_upgrade_copies
@@ -150,7 +147,7 @@ def _erasing(database: "Database") -> Iterator[None]:
 
 @contextmanager
 def reading_offline(
-    hooks: HomeHooks, home: Home, read_config: "Callable[[], Config]"
+    hooks: HomeHooks, home: Home, read_config: Callable[[], Config]
 ) -> Iterator[Callable[..., Any]]:
     """Yield a function that runs reading operations, which share their services.
 
@@ -163,7 +160,9 @@ def reading_offline(
     with room, closing(open_database(home, writes=False)) as database:
         node = StoppedNode(hooks, home, read_config, database)
 
-        def call(operation: Operation[..., ResultT], /, *args: Any, **kwargs: Any) -> ResultT:
+        def call[ResultT](
+            operation: Operation[..., ResultT], /, *args: Any, **kwargs: Any
+        ) -> ResultT:
             assert operation.offline, f"{operation.name} needs a running node"
             service = node.service(operation.feature)
             result: ResultT = trio.run(

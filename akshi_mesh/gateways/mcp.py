@@ -73,7 +73,7 @@ class ServedTool:
     fields: Mapping[str, Json]  # the arguments, as JSON Schema properties
     needed: tuple[str, ...]  # the required arguments
     changes: bool  # whether the tool has side effects
-    perform: Callable[["McpServer", Caller, Json], Awaitable[object]]
+    perform: Callable[[McpServer, Caller, Json], Awaitable[object]]
 
     def listed(self, name: str) -> Json:
         """Return the tool's entry for `tools/list`."""

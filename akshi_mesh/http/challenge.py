@@ -248,7 +248,7 @@ def _decoded(text: str) -> str:
     plain = text[: ECHO_CHARS_MAX * 4 // 3].rstrip("=").replace("-", "+").replace("_", "/")
     try:
         return base64.b64decode(plain + "=" * (-len(plain) % 4), validate=True).decode()
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return ""
 
 

@@ -151,7 +151,7 @@ class HttpClient:
     @asynccontextmanager
     async def connection(
         self, url: Url, *, is_private: bool, timeout_s: float | None = None
-    ) -> AsyncIterator["HttpConnection"]:
+    ) -> AsyncIterator[HttpConnection]:
         """Borrow a connection to the origin of `url` for one request.
 
         Opening a connection takes at most `timeout_s`. It checks that the host's addresses are
@@ -181,7 +181,7 @@ class HttpClient:
         else:
             connection.close()
 
-    async def _connect(self, url: Url, is_private: bool, proxy: Proxy | None) -> "HttpConnection":
+    async def _connect(self, url: Url, is_private: bool, proxy: Proxy | None) -> HttpConnection:
         if proxy is None:
             addresses = await addresses_of(url.host, lookup=self._lookup, is_private=is_private)
             return await self._open(url, addresses)
@@ -191,7 +191,7 @@ class HttpClient:
                 return await self._tunnel(url, end, proxy)
         return await self._tunnel(url, last, proxy)
 
-    async def _open(self, url: Url, addresses: Sequence[Address]) -> "HttpConnection":
+    async def _open(self, url: Url, addresses: Sequence[Address]) -> HttpConnection:
         connected = await first_connected(url, addresses)
         return await HttpConnection(ChargedStream(connected), connected).secured(url, self._tls)
 
@@ -218,7 +218,7 @@ class HttpClient:
             for address in sorted(addresses, key=lambda a: a.version)
         ]
 
-    async def _tunnel(self, url: Url, end: Url, proxy: Proxy) -> "HttpConnection":
+    async def _tunnel(self, url: Url, end: Url, proxy: Proxy) -> HttpConnection:
         try:
             with _failures(None):
                 addresses = await addresses_of(proxy.url.host, lookup=self._lookup, is_private=True)
@@ -269,7 +269,7 @@ class HttpConnection:
         self._timeout_s: float | None = None
         self._is_silent_since_reuse = False
 
-    async def secured(self, url: Url, tls: Callable[[], ssl.SSLContext]) -> "HttpConnection":
+    async def secured(self, url: Url, tls: Callable[[], ssl.SSLContext]) -> HttpConnection:
         """Return a connection to `url` over this connection's stream, adding TLS for https."""
         if url.scheme == "http":
             return HttpConnection(self._stream, self._socket)
@@ -319,7 +319,7 @@ class HttpConnection:
         requests_gzip: bool = False,
         keeps_encoding: bool = False,
         timeout_s: float | None = None,
-    ) -> "HttpResponse":
+    ) -> HttpResponse:
         """Send a request, and return the response as soon as its headers have arrived.
 
         `url` must be at this connection's origin. Framing headers are added automatically.
@@ -465,7 +465,7 @@ class HttpResponse:
     connection: HttpConnection
     status: int
     headers: Headers
-    inflate: "Inflate | None"
+    inflate: Inflate | None
     bytes_max: int
 
     def __post_init__(self) -> None:
@@ -580,7 +580,7 @@ class Inflate:
         self._unread = data
         return plain
 
-    def _next_member(self, first_byte: int) -> "zlib._Decompress":
+    def _next_member(self, first_byte: int) -> zlib._Decompress:
         """Return a decompressor for the next compressed stream, which starts with `first_byte`.
 
         A gzip body can consist of several concatenated streams, or "members" (RFC 1952 §2.2).

@@ -150,7 +150,7 @@ class _ConnectionSlots:
         self._free.release()
 
     @contextmanager
-    def waiting(self, connection: "_Connection", seconds: float) -> Iterator[None]:
+    def waiting(self, connection: _Connection, seconds: float) -> Iterator[None]:
         """Cancel the block after `seconds`, or when the connection is evicted for being idle."""
         with trio.move_on_after(seconds) as scope:
             connection.falls_silent = partial(self._fall_silent, scope)
@@ -198,7 +198,7 @@ async def _answer(
     app: ASGIApp,
     connected: socket.socket,
     slots: _ConnectionSlots,
-    connection: Callable[[socket.socket], "_Connection"],
+    connection: Callable[[socket.socket], _Connection],
 ) -> None:
     try:
         with connected:
@@ -214,7 +214,7 @@ async def _answer(
 
 
 async def _serve_connection(
-    app: ASGIApp, connected: socket.socket, connection: "_Connection", slots: _ConnectionSlots
+    app: ASGIApp, connected: socket.socket, connection: _Connection, slots: _ConnectionSlots
 ) -> None:
     wait_s = HEAD_S
     try:
@@ -241,7 +241,7 @@ async def _serve_connection(
         trio.lowlevel.notify_closing(connected)
 
 
-async def _run(app: ASGIApp, connection: "_Connection", scope: Scope) -> None:
+async def _run(app: ASGIApp, connection: _Connection, scope: Scope) -> None:
     """Run `app` for one request. An exception ends only this request and goes to the log."""
     traceparent = dict(scope["headers"]).get(b"traceparent", b"")
     try:
@@ -580,12 +580,12 @@ class Stream(LateStream):
     """
 
     def __init__(
-        self, pieces: AsyncGenerator[bytes, None], media_type: str, *, quiet: bytes = b""
+        self, pieces: AsyncGenerator[bytes], media_type: str, *, quiet: bytes = b""
     ) -> None:
         super().__init__(partial(_write_all, pieces), media_type, quiet=quiet)
 
 
-async def _write_all(pieces: AsyncGenerator[bytes, None], write: Write) -> None:
+async def _write_all(pieces: AsyncGenerator[bytes], write: Write) -> None:
     async with aclosing(pieces):
         await write(b"")
         async for piece in pieces:
@@ -595,7 +595,7 @@ async def _write_all(pieces: AsyncGenerator[bytes, None], write: Write) -> None:
 @asynccontextmanager
 async def while_connected(
     request: Request, *, says_processing: bool = False
-) -> AsyncGenerator[None, None]:
+) -> AsyncGenerator[None]:
     """Cancel the block if the client disconnects. The request body must already be read.
 
     With `says_processing`, clients that are known to handle 102 responses get them as keepalives.

@@ -27,8 +27,8 @@ _SDK_SUFFIX = os.path.join(os.sep, "sandbox", "sdk", "python")
 
 class _OthersFirstFinder:
     def find_spec(
-        self, name: str, path: "Sequence[str] | None" = None, target: "ModuleType | None" = None
-    ) -> "ModuleSpec | None":
+        self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
         ours = None if path else _yielding_entry(name)
         if ours is None:
             return None
@@ -56,7 +56,7 @@ def _yielding_entry(name: str) -> str | None:
     return None
 
 
-def is_redirect(spec: "ModuleSpec | None") -> bool:
+def is_redirect(spec: ModuleSpec | None) -> bool:
     """Return whether `spec` is a stub from `redirects/` that forwards to our real package."""
     if spec is None or spec.submodule_search_locations is not None:
         return False
@@ -67,7 +67,7 @@ def is_redirect(spec: "ModuleSpec | None") -> bool:
         return False
 
 
-def _find_other(name: str, ours: str) -> "ModuleSpec | None":
+def _find_other(name: str, ours: str) -> ModuleSpec | None:
     """Find the module that `import name` would load if this project were not installed."""
     from importlib.machinery import ModuleSpec, PathFinder
 
@@ -85,7 +85,7 @@ def _find_other(name: str, ours: str) -> "ModuleSpec | None":
     return namespace
 
 
-def _is_installed_namespace(spec: "ModuleSpec") -> bool:
+def _is_installed_namespace(spec: ModuleSpec) -> bool:
     """Return whether `spec` is an installed namespace package.
 
     A directory without Python files, or next to the running script, does not count.

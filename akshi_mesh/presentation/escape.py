@@ -97,7 +97,7 @@ def columns(stream: TextIO | None = None) -> int:
                 width := os.get_terminal_size(candidate.fileno()).columns
             ):
                 return width
-        except (OSError, ValueError):  # no terminal, or closed
+        except OSError, ValueError:  # no terminal, or closed
             continue
     return COLUMNS_DEFAULT
 

@@ -122,7 +122,7 @@ class ImageGuard:
         self._held = []
         return held
 
-    def _blanks(self, paragraph: "_Paragraph") -> list[int]:
+    def _blanks(self, paragraph: _Paragraph) -> list[int]:
         """Return the offsets at which to insert a space to disable the paragraph's Markdown images.
 
         Also record its link labels, because an image and its definition can be in different

@@ -49,7 +49,7 @@ def with_visible_direction(text: str) -> str:
 
 
 @cache
-def _kept_characters() -> "regex.Pattern[str]":
+def _kept_characters() -> regex.Pattern[str]:
     """Match the characters that prose needs, although `escape_text` would escape them."""
     # The tables of `regex` are newer than Python's, and take a while to load.
     import regex

@@ -125,7 +125,7 @@ def replace_unneeded(text: str, controls: str, replace: Callable[[str], str]) ->
 
 
 @cache
-def _pattern(controls: str) -> "regex.Pattern[str]":
+def _pattern(controls: str) -> regex.Pattern[str]:
     emoji = "|".join(_EMOJI)
     scripts = "|".join(_SCRIPTS)
     return regex.compile(

@@ -33,13 +33,13 @@ LOCK_WAIT_S_MAX: Final = 1.0
 POLL_S: Final = 0.01
 
 
-def config_file(config: "Config", home: "Home") -> Path:
+def config_file(config: Config, home: Home) -> Path:
     """Return the file that `config` was read from, or the home's default runtime.toml path."""
     return Path(config.source or home.config_path)
 
 
 @contextmanager
-def changing(path: Path) -> Iterator["ConfigEdit"]:
+def changing(path: Path) -> Iterator[ConfigEdit]:
     """Lock the file and yield an editor for it. Changes are saved unless the block raises.
 
     Raises:
@@ -54,7 +54,7 @@ def changing(path: Path) -> Iterator["ConfigEdit"]:
             edit.write()
 
 
-def commit(edit: "ConfigEdit") -> None:
+def commit(edit: ConfigEdit) -> None:
     """Save an edit that was prepared without the lock, for example during a slow test run.
 
     Raises:
@@ -64,14 +64,14 @@ def commit(edit: "ConfigEdit") -> None:
         edit.write()
 
 
-def undo(edit: "ConfigEdit") -> None:
+def undo(edit: ConfigEdit) -> None:
     """Revert a saved edit, unless the file has changed again since."""
     with _locked(edit.path):
         edit.undo()
 
 
 @contextmanager
-def undone_on_failure(edit: "ConfigEdit") -> Iterator[None]:
+def undone_on_failure(edit: ConfigEdit) -> Iterator[None]:
     """Revert the saved configuration `edit` if the `with` block raises."""
     try:
         yield
@@ -103,7 +103,7 @@ async def set_in_node(
     """
     import trio
 
-    def write() -> "ConfigEdit":
+    def write() -> ConfigEdit:
         with changing(path) as edit:
             for key, value in values.items():
                 if value is None:
@@ -116,9 +116,7 @@ async def set_in_node(
         await reload()
 
 
-def write_brokers(
-    path: Path, *, add: "Iterable[BrokerUrl]", drop: "Iterable[BrokerUrl]" = ()
-) -> None:
+def write_brokers(path: Path, *, add: Iterable[BrokerUrl], drop: Iterable[BrokerUrl] = ()) -> None:
     """Add and remove URLs in `[mesh] brokers`. Raises UsageError."""
     with changing(path) as edit:
         written = edit.check().mesh.brokers

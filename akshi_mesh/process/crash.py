@@ -17,7 +17,7 @@ RECENT_MS: Final = 7 * 86_400_000  # `status` warns about a crash for a week
 _TIME_MS_MAX: Final = 1 << 47  # about the year 6400, which `time.localtime` can still convert
 
 
-def save_crash(home: "Home", crash: "CrashInfo", stack: Stack = ()) -> None:
+def save_crash(home: Home, crash: CrashInfo, stack: Stack = ()) -> None:
     """Store `crash` if possible. A full or failing disk may be the very cause of the crash."""
     record = {"format": FORMAT, **crash}
     if stack:
@@ -26,11 +26,11 @@ def save_crash(home: "Home", crash: "CrashInfo", stack: Stack = ()) -> None:
         home.crash_path.write_text(json.dumps(record), encoding="ascii")
 
 
-def crash_from_hang(stack: Stack, at_ms: int) -> "CrashInfo":
+def crash_from_hang(stack: Stack, at_ms: int) -> CrashInfo:
     return {"at_ms": at_ms, "why": f"its event loop hung in {place_of(stack)}"}
 
 
-def fatal_hang(home: "Home") -> "tuple[CrashInfo, Stack] | None":
+def fatal_hang(home: Home) -> tuple[CrashInfo, Stack] | None:
     """Return the hang that killed the last run before it could write a crash record, if any."""
     with suppress(OSError):
         stack = stack_in_dump(home.hang_path.read_text(encoding="ascii", errors="replace"))
@@ -39,7 +39,7 @@ def fatal_hang(home: "Home") -> "tuple[CrashInfo, Stack] | None":
     return None
 
 
-def last_crash(home: "Home") -> "CrashInfo | None":
+def last_crash(home: Home) -> CrashInfo | None:
     """Return the last recorded crash, or None if the record is missing or unreadable."""
     if hang := fatal_hang(home):
         return hang[0]
@@ -50,12 +50,12 @@ def last_crash(home: "Home") -> "CrashInfo | None":
     return None
 
 
-def describe_crash(crash: "CrashInfo") -> str:
+def describe_crash(crash: CrashInfo) -> str:
     when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(crash["at_ms"] // 1_000))
     return f"the node crashed at {when} ({crash['why']}); see node.crashed in its log"
 
 
-def crash_warnings(crash: "CrashInfo | None") -> list[str]:
+def crash_warnings(crash: CrashInfo | None) -> list[str]:
     """Return a warning if `crash` happened within the last week."""
     if crash is None or time.time() * 1_000 - crash["at_ms"] > RECENT_MS:
         return []

@@ -231,7 +231,7 @@ class _InHome:
 
     relative: str
 
-    def __get__(self, home: "Home", _owner: type) -> Path:
+    def __get__(self, home: Home, _owner: type) -> Path:
         return home.path / self.relative
 
 
@@ -631,7 +631,7 @@ class Home:
             path = self.config_path.absolute()
         return path if path.is_absolute() and path.is_file() else None
 
-    def _is_copy_of(self, other: "Home") -> bool:
+    def _is_copy_of(self, other: Home) -> bool:
         """Return whether `other` is another directory with the same node key."""
         ours, theirs = self.security / NODE_KEY, other.security / NODE_KEY
         try:
@@ -712,7 +712,7 @@ def _unusable(path: Path, failure: OSError) -> UsageError:
     return UsageError(f"{path}: {why}", hint="choose another home: --home DIR or AKSHI_HOME_DIR")
 
 
-def did_of(home: Home) -> "Did":
+def did_of(home: Home) -> Did:
     """Return the DID of the node in `home`, without asking for a passphrase."""
     from identity import envelope
     from identity.errors import PassphraseNeeded

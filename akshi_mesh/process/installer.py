@@ -26,7 +26,7 @@ def run_installer(
     folder: Path,
     settings: Mapping[str, str] | None = None,
     timeout_s: float = INSTALL_S_MAX,
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Run the package installer command `argv` in `folder`, and return its exit code and output.
 
     `name` identifies the installer in error messages. `settings` are extra environment variables. A

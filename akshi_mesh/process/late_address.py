@@ -20,7 +20,7 @@ def is_missing(host: str) -> bool:
         family, kind, _, _, place = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
         with socket.socket(family, kind) as trial:
             trial.bind(place)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return True
     return False
 

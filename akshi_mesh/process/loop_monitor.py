@@ -244,7 +244,7 @@ class HeldTurns:
         self._worst: HeldInfo | None = None
         self._last: HeldInfo | None = None
 
-    def begin(self, watchdog: "HangWatchdog | None" = None) -> None:
+    def begin(self, watchdog: HangWatchdog | None = None) -> None:
         """Start monitoring the current event loop, and keep `watchdog` informed about it."""
         self._monitor.watchdog = watchdog
         trio.lowlevel.add_instrument(self._monitor)

@@ -1,6 +1,5 @@
 """Describe Python stacks for logs and crash records. They name code, and contain no values."""
 
-import gc
 import re
 import sys
 from pathlib import Path
@@ -27,16 +26,7 @@ def stack_of(frame: FrameType | None) -> Stack:
 
 def stack_of_thread(thread_id: int) -> Stack:
     """Return the stack of a thread that may be running."""
-    # On Python 3.11, creating a frame object can start a collection. If a finalizer then releases
-    # the GIL, the other thread leaves that frame, and the interpreter uses stale memory.
-    was_enabled = gc.isenabled()
-    if was_enabled:
-        gc.disable()
-    try:
-        return stack_of(sys._current_frames().get(thread_id))
-    finally:
-        if was_enabled:
-            gc.enable()
+    return stack_of(sys._current_frames().get(thread_id))
 
 
 def stack_in_dump(dump: str) -> Stack:

@@ -188,14 +188,14 @@ def _root_commands_of(feature: str) -> click.Group:
     return commands
 
 
-def _plugin_commands() -> "EntryPoints":
+def _plugin_commands() -> EntryPoints:
     """Return the commands that other installed packages add."""
     from importlib import metadata  # loads 40 modules
 
     return metadata.entry_points(group=ENTRY_POINTS)
 
 
-def _load(entry: "EntryPoint") -> Any:
+def _load(entry: EntryPoint) -> Any:
     if entry.module == "testnet.commands":  # another package may hide our `testnet`
         return getattr(import_module(own_name(entry.module)), entry.attr)
     return entry.load()

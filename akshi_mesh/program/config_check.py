@@ -81,7 +81,7 @@ def check(session: Session) -> None:
     )
 
 
-def _check_agent_files(config: "Config") -> None:
+def _check_agent_files(config: Config) -> None:
     """Raise if an agent's file is missing, or is not a WebAssembly component.
 
     Only the header is read. `akshi-node run` is more lenient: it starts without the agent.
@@ -98,7 +98,7 @@ def _check_agent_files(config: "Config") -> None:
         raise ConfigError(problems)
 
 
-def _agent_file_problem(agent: "AgentSpec") -> str:
+def _agent_file_problem(agent: AgentSpec) -> str:
     path = Path(agent.path)
     if not path.exists():
         return "no such file"

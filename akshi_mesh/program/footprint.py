@@ -141,5 +141,5 @@ def _read_config(path: Path) -> tuple[str, list[str]]:
     text = path.read_text("utf-8-sig", errors="replace") if path.is_file() else ""
     try:
         return text, [agent["name"] for agent in tomllib.loads(text)["agents"]]
-    except (tomllib.TOMLDecodeError, KeyError, TypeError):
+    except tomllib.TOMLDecodeError, KeyError, TypeError:
         return text, []

@@ -128,7 +128,7 @@ def _run_or_link(session: Session, options: StartOptions, *, hold: bool, detach:
 
 def _run_locked(
     session: Session,
-    config: "Config",
+    config: Config,
     options: StartOptions,
     *,
     hold: bool,
@@ -147,7 +147,7 @@ def _run_locked(
         # Imports leave almost no garbage, and scanning their objects takes a tenth of the startup.
         gc.freeze()
 
-    def ready(status: "NodeStatus") -> None:
+    def ready(status: NodeStatus) -> None:
         options.keep(is_watched=detach or sys.stderr.isatty())
         print_ready(session, status)
         _print_missing_setup(config, status)
@@ -192,7 +192,7 @@ def _run_locked(
         run_node(start)
 
 
-def _print_missing_setup(config: "Config", status: "NodeStatus") -> None:
+def _print_missing_setup(config: Config, status: NodeStatus) -> None:
     """Print hints for agents that cannot run yet and for peers without a known address."""
     from akshi_mesh.transport.errors import ELSEWHERE
 
@@ -209,7 +209,7 @@ def _print_missing_setup(config: "Config", status: "NodeStatus") -> None:
             output.hint(ELSEWHERE)
 
 
-def _print_missing_addresses(config: "Config") -> None:
+def _print_missing_addresses(config: Config) -> None:
     """Warn about each `bind` address that is not assigned to this machine."""
     from akshi_mesh.config.listener import ListenerConfig
 

@@ -136,7 +136,7 @@ class AuditLog:
     _: KW_ONLY
     draw: Callable[[int], bytes]
     wall_ms: Callable[[], int]
-    reserve: "DiskReserve | None" = None
+    reserve: DiskReserve | None = None
     cleaned: Callable[[str], str] = str  # redacts secrets from a string
 
     def note(

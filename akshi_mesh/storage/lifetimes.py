@@ -7,7 +7,7 @@ a permission for no more running time than its period.
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from akshi_mesh.process.machine_clock import now_with_sleep
 from sync.clock import STEP_MS, Moment, is_correction
@@ -22,7 +22,6 @@ CREATE TABLE IF NOT EXISTS moved_dates (
     PRIMARY KEY (kind, from_ms)
 ) STRICT, WITHOUT ROWID
 """
-_Item = TypeVar("_Item")
 
 
 class _DateMove(NamedTuple):
@@ -53,9 +52,9 @@ class Lifetimes:
         rows = database.rows(sql, (kind,)) if database else []
         self._moves = {from_ms: _DateMove(*move) for from_ms, *move in rows}
 
-    def moved(
-        self, items: Sequence[tuple[_Item, int, int]], now_ms: int
-    ) -> Iterator[tuple[_Item, int, int]]:
+    def moved[Item](
+        self, items: Sequence[tuple[Item, int, int]], now_ms: int
+    ) -> Iterator[tuple[Item, int, int]]:
         """Given (item, start, expiry), yield each item whose dates must move, with the new dates.
 
         Call this every second. Raises StorageUnavailable, after which the next call catches up.

@@ -209,7 +209,7 @@ class AddressBook:
         found = self._found.get(peer, {}).items()
         return {source for source, entry in found if address in map(str, entry.addresses)}
 
-    def _valid(self, peer: bytes, now: float) -> Iterator[tuple["_Suggestion", Address]]:
+    def _valid(self, peer: bytes, now: float) -> Iterator[tuple[_Suggestion, Address]]:
         for suggestion in reversed(self._found.get(peer, {}).values()):
             if now < suggestion.until:
                 for address in suggestion.addresses:

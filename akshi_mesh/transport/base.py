@@ -10,7 +10,7 @@ connection or a circuit through another peer.
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Literal, NoReturn, Protocol, TypeAlias
+from typing import Final, Literal, NoReturn, Protocol
 
 import trio
 
@@ -22,7 +22,7 @@ from akshi_mesh.transport.wire import RecordReader, RecordWriter
 # Marks a first message as a request to a fleet's registrar (docs/spec/registrar.md).
 REGISTRAR_PREFIX: Final = b"akshi registrar1"
 
-Messages: TypeAlias = Sequence[tuple[int, bytes]]  # (type, body) pairs
+type Messages = Sequence[tuple[int, bytes]]  # (type, body) pairs
 # The code for a peer's problem, or "" for none. The API reports it as `PeerInfo.cause`.
 LinkCause = Literal[
     "", "silent", "refused", "unanswered", "address", "disk", "clock", "release", "other"
@@ -236,7 +236,7 @@ class NoInvitations:
         """Ignore the invitation that `peer` presented in its handshake."""
 
 
-LinkState: TypeAlias = Literal["up", "dialling", "waiting"]
+type LinkState = Literal["up", "dialling", "waiting"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ import re
 import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 import trio
 
@@ -27,7 +27,6 @@ NO_ANSWER: Final = 408
 # nats-server disconnects on a longer line, and a space would inject another argument.
 _SUBJECT: Final = re.compile(r"[!-~]{1,1024}")
 
-ResultT = TypeVar("ResultT")
 BrokerHandler = Callable[[BrokerMessage], None]
 
 
@@ -117,7 +116,7 @@ class BrokerSession:
             del self._requests[back]
         return request.answer
 
-    async def wait(
+    async def wait[ResultT](
         self, receive: Callable[[], Awaitable[ResultT]], *, within_s: float
     ) -> ResultT | None:
         """Return the result of `receive`, or None if the broker has not answered in `within_s`.

@@ -135,6 +135,6 @@ def _passing() -> set[str]:
     """Return the short-lived IPv6 addresses, such as privacy addresses (RFC 8981)."""
     try:
         rows = [line.split() for line in _IPV6_TABLE.read_text(encoding="utf-8").splitlines()]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return set()
     return {str(IPv6Address(int(row[0], 16))) for row in rows if int(row[4], 16) & _IFA_F_PASSING}

@@ -201,7 +201,7 @@ def read_answer(data: bytes, *, bytes_max: int = _ANSWER_BYTES_MAX) -> dict[str,
     """Parse a JetStream response. Raises MailRefused if it is an error or is malformed."""
     try:
         answer = json.loads(data) if len(data) <= bytes_max else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         answer = None
     if not isinstance(answer, dict) or not isinstance(error := answer.get("error", {}), dict):
         raise MailRefused("JetStream sent a malformed response")

@@ -17,7 +17,7 @@ import time
 import types
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -76,7 +76,6 @@ SHARE: Final = 0.1
 CLOSED_THERE: Final = "the peer closed it: "
 # The errors that the kernel reports when it gives up on unacknowledged data.
 _TIMEOUTS: Final = (errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENETUNREACH)
-ResultT = TypeVar("ResultT")
 _PING_MESSAGE: Final = pack(PING, b"")
 _PONG_MESSAGE: Final = pack(PONG, b"")
 
@@ -616,7 +615,7 @@ class Wakeup:
 
 
 @types.coroutine
-def noticing(
+def noticing[ResultT](
     awaited: Coroutine[Any, Any, ResultT], on_wait: Callable[[], None]
 ) -> Generator[Any, Any, ResultT]:
     """Await `awaited` in the current task, and call `on_wait` if it suspends.

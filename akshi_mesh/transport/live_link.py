@@ -60,7 +60,7 @@ class LiveLink:
         address = self.connection.address  # an incoming connection's address has no port
         return Address.parse(address).host if self.dialled_by_us else address
 
-    def widen(self, all_links: Iterable["LiveLink"]) -> None:
+    def widen(self, all_links: Iterable[LiveLink]) -> None:
         """Enlarge the flow control window for journal sync, if the network path can buffer it."""
         stream = self.connection.stream
         if isinstance(stream, RelayStream):

@@ -47,7 +47,7 @@ class MailMessage:
         return cbor.dumps({_HELLO: self.hello, _ENVELOPES: list(self.envelopes), **chain})
 
     @classmethod
-    def decode(cls, data: bytes) -> "MailMessage":
+    def decode(cls, data: bytes) -> MailMessage:
         """Decode a mail message, ignoring unknown fields. Raises Malformed."""
         fields = cbor.loads(data, size_max=MAIL_MESSAGE_BYTES_MAX, values_max=_VALUES_MAX)
         if not isinstance(fields, dict):

@@ -64,7 +64,7 @@ logging.getLogger("nats").addHandler(logging.NullHandler())  # the node reports 
 
 
 @asynccontextmanager
-async def connect(access: BrokerAccess, subject: str) -> AsyncIterator["NatsBridge"]:
+async def connect(access: BrokerAccess, subject: str) -> AsyncIterator[NatsBridge]:
     """Log in to a broker and subscribe to `subject` for the duration of the block.
 
     Raises:
@@ -80,7 +80,7 @@ async def connect(access: BrokerAccess, subject: str) -> AsyncIterator["NatsBrid
         await bridge.stop()
 
 
-async def _started(access: BrokerAccess, subject: str, *, info_s: float | None) -> "NatsBridge":
+async def _started(access: BrokerAccess, subject: str, *, info_s: float | None) -> NatsBridge:
     bridge = NatsBridge(access, subject, info_s=info_s)
     connected = await _open_socket(access)
     try:
@@ -223,7 +223,7 @@ class NatsBridge:
             wire.close()
             await wire.wait_closed()
 
-    async def _open(self, client: "_Client") -> None:
+    async def _open(self, client: _Client) -> None:
         """Complete the handshakes and the login, and explain a timeout on either side."""
 
         def end_if_silent() -> None:
@@ -251,7 +251,7 @@ class NatsBridge:
         finally:
             timer.cancel()
 
-    async def _log_in(self, client: "_Client") -> None:
+    async def _log_in(self, client: _Client) -> None:
         url = self._access.url
         await client.connect(
             f"nats://{url.address}",

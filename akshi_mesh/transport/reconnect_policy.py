@@ -25,7 +25,7 @@ import itertools
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeAlias, assert_never
+from typing import Final, Protocol, assert_never
 
 from akshi_mesh.transport import metered
 from akshi_mesh.transport.address import Address, AddressBook
@@ -180,7 +180,7 @@ class CloseLink:
     why: str
 
 
-Event: TypeAlias = (
+type Event = (
     PeerWanted
     | PeerNeeded
     | NeedEnded
@@ -192,7 +192,7 @@ Event: TypeAlias = (
     | DialsHastened
     | NeighboursChanged
 )
-Effect: TypeAlias = Dial | CancelDial | Adopt | CloseLink
+type Effect = Dial | CancelDial | Adopt | CloseLink
 
 
 @dataclass(slots=True)

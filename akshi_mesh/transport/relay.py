@@ -64,7 +64,7 @@ class Frame:
         return bytes([self.kind]) + self.circuit + self.rest
 
     @classmethod
-    def loads(cls, body: bytes) -> "Frame":
+    def loads(cls, body: bytes) -> Frame:
         """Decode a relay message, or raise MalformedRecord."""
         rest = body[1 + CIRCUIT_BYTES :]
         sizes = {0: range(_KEY_BYTES, _KEY_BYTES + 1), 1: range(1, DATA_BYTES_MAX + 1), 2: range(1)}
@@ -79,7 +79,7 @@ class RelayStream(trio.abc.Stream):
     It closes if more than `unread_bytes_max` received bytes are waiting to be read.
     """
 
-    def __init__(self, relay: "Relay", via: bytes, circuit: bytes) -> None:
+    def __init__(self, relay: Relay, via: bytes, circuit: bytes) -> None:
         self._relay = relay
         self._circuit = circuit
         self.via = via

@@ -78,6 +78,6 @@ def _values_of(approval: Approval) -> tuple[str, ...]:
         return ()
     try:
         values, _ = destinations.split(json.loads(json.loads(approval.shown)[3]))
-    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+    except ValueError, TypeError, LookupError, AttributeError, RecursionError:
         return (destinations.ANY,)
     return tuple(dict.fromkeys(values))

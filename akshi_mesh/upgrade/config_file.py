@@ -99,7 +99,7 @@ def _needs_upgrade(file: Path, agents: Mapping[str, OldAgent]) -> bool:
     return has_old_agent or any(path[-1] in _UPGRADED_KEYS for path, _ in retired_keys(values))
 
 
-def _edit(edit: "ConfigEdit", agents: Mapping[str, OldAgent]) -> list[str]:
+def _edit(edit: ConfigEdit, agents: Mapping[str, OldAgent]) -> list[str]:
     """Make all changes in `edit`, and return their descriptions."""
     from akshi_mesh.upgrade import builtins, limits, old_defaults
     from akshi_mesh.upgrade.agent_edit import AgentEdit
@@ -123,7 +123,7 @@ def _edit(edit: "ConfigEdit", agents: Mapping[str, OldAgent]) -> list[str]:
     return lines + _remove_retired(edit)
 
 
-def _remove_retired(edit: "ConfigEdit") -> list[str]:
+def _remove_retired(edit: ConfigEdit) -> list[str]:
     removed: dict[str, list[str]] = {}
     for path, _ in retired_keys(edit.values):
         if not _LEFT_TO_OWNER.isdisjoint(path):

@@ -21,7 +21,7 @@ def withhold_model(agent: AgentEdit) -> None:
     try:
         files = list(source.rglob("*.py")) if source.is_dir() else [source]
         is_exposed = _may_edit_stream([ast.parse(file.read_bytes()) for file in files])
-    except (OSError, SyntaxError, ValueError, RecursionError):
+    except OSError, SyntaxError, ValueError, RecursionError:
         is_exposed = True  # nothing shows that it is safe
     if is_exposed:
         why = (

@@ -159,7 +159,7 @@ def _parsed(file: Path) -> dict[str, Any]:
     """Return the values in `file`. If it is not TOML, node.db still names the agents that ran."""
     try:
         return tomllib.loads(file.read_text(encoding="utf-8-sig"))
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return {}
 
 

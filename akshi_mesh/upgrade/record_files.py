@@ -40,7 +40,7 @@ def retry_unreadable(home: Home, database: Database) -> list[str]:
         except FileNotFoundError:  # the owner has discarded it
             value = None
             is_valid = True
-        except (OSError, ValueError, RecursionError, MalformedInput):
+        except OSError, ValueError, RecursionError, MalformedInput:
             is_valid = False
         if is_valid:
             with database.transaction(fsync=True):

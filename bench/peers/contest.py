@@ -187,7 +187,7 @@ def _cpu_s(session: int) -> float:
     for path in Path("/proc").glob("[0-9]*/stat"):
         try:
             fields = path.read_text().rpartition(")")[2].split()
-        except (FileNotFoundError, ProcessLookupError):  # The process has just exited.
+        except FileNotFoundError, ProcessLookupError:  # The process has just exited.
             continue
         if int(fields[3]) == session:
             ticks += sum(map(int, fields[11:15]))

@@ -39,7 +39,7 @@ class NodeOfSession(NodeProcess):
     Linux divides CPU time equally among sessions, so a separate one would be an unfair advantage.
     """
 
-    def _spawn(self, arguments: Sequence[str]) -> "subprocess.Popen[bytes]":
+    def _spawn(self, arguments: Sequence[str]) -> subprocess.Popen[bytes]:
         return subprocess.Popen(
             [*COMMAND, *arguments],
             stdin=subprocess.DEVNULL,

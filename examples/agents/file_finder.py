@@ -45,7 +45,7 @@ def answer(task: akshi.Task) -> str:
     for path in files():
         try:
             text = akshi.filesystem.read_file(path).decode()
-        except (akshi.Fault, UnicodeDecodeError):  # too large, or no text
+        except akshi.Fault, UnicodeDecodeError:  # too large, or no text
             text = ""
         if score := len(wanted & words(f"{path} {text}")):
             line = max(text.splitlines() or [""], key=lambda line: len(wanted & words(line)))

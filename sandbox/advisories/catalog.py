@@ -88,7 +88,7 @@ class Catalog:
         dated = replace(self, as_of=as_of, source=source) if as_of >= self.as_of else self
         return replace(dated, advisories=tuple(known[name] for name in sorted(known)))
 
-    def joined(self, other: "Catalog") -> Self:
+    def joined(self, other: Catalog) -> Self:
         """Merge two catalogs. This catalog's assessments take precedence."""
         both = self.updated(other.advisories, as_of=other.as_of, source=other.source)
         return replace(both, assessments={**other.assessments, **self.assessments})

@@ -139,7 +139,7 @@ class Agent:
 
                 note = await trio.to_thread.run_sync(bytecode_note, Path(self.spec.source))
             problem = self._ports.modules.changed(self.spec, cid)  # it may be approved by now
-        except (InvalidAgent, OSError, AuditUnavailable):
+        except InvalidAgent, OSError, AuditUnavailable:
             return  # `_serve` will hit the same error and report it
         if problem is None:
             return
@@ -351,7 +351,7 @@ class Agent:
                 )
             self._check_approved(cid, approved)  # check again: the file may have changed
             self._approve(cid, approved)
-        except (ModuleRefused, AuditUnavailable):
+        except ModuleRefused, AuditUnavailable:
             image.close()
             raise
         self.usage.reset_failures(trio.current_time())

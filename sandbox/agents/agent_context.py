@@ -121,7 +121,7 @@ class HostContext:
         self.stopped = why
         alarm.ring()
 
-    def agent_context(self, spec: AgentSpec) -> "AgentContext":
+    def agent_context(self, spec: AgentSpec) -> AgentContext:
         return AgentContext(self, spec)
 
 
@@ -146,7 +146,7 @@ class AgentContext:
         self.former_rules: dict[str, Rules] = {}  # for waiting calls; see `name_rules`
 
     @cached_property
-    def postgres(self) -> "AgentPostgres":
+    def postgres(self) -> AgentPostgres:
         from sandbox.agents.postgres_logins import AgentPostgres
 
         node = self.host_context

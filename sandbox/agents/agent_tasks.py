@@ -311,7 +311,7 @@ class AgentTasks:
             try:
                 lease = await self._lease(task, whose)
             # The task's pinned code failed to start.
-            except (StartFailed, InvalidAgent, JailMissing):
+            except StartFailed, InvalidAgent, JailMissing:
                 left -= 1
                 continue
             if lease is None:

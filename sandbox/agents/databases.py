@@ -252,7 +252,7 @@ class DatabaseProcess:
         with trio.CancelScope(shield=True, deadline=trio.current_time() + GRACE_S):
             try:
                 await self._receive()
-            except (WorkerLost, ProtocolBroken):
+            except WorkerLost, ProtocolBroken:
                 self.kill()
             return
         self.kill()
@@ -307,7 +307,7 @@ class _Database:
     is_kept: bool = False  # whether the file `NAME.kept` exists
     counter: int = 0  # the value in `NAME.db-counter`
     forgets: bool = False  # node.db already has the outcomes of all earlier tasks
-    asking: "_Session | None" = None
+    asking: _Session | None = None
     # Finished tasks that the process has not been notified of yet.
     unreported: list[tuple[bytes, bool]] = field(default_factory=list)
 

@@ -29,6 +29,6 @@ def machine_zone() -> bytes:
             break
     try:
         ZoneInfo.from_file(io.BytesIO(data))
-    except (ValueError, struct.error):
+    except ValueError, struct.error:
         return b""
     return data

@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import trio
 
@@ -38,7 +38,6 @@ from sandbox.rules.secrets import OVERLAP_BYTES, SEARCHED_BYTES
 if TYPE_CHECKING:
     from sandbox.agents.task_context import TaskContext
 
-AnswerT = TypeVar("AnswerT")
 # During replay, these codes are treated as refusals by the gate. Their text comes from the node or
 # a user, so it does not taint the task.
 _OWN_REFUSALS = frozenset(
@@ -67,7 +66,7 @@ class OpenHostCall:
         is_woken: Whether an event that the call is waiting for has occurred since it last checked.
     """
 
-    def __init__(self, shared: "TaskContext", request: Request, *, is_started: bool) -> None:
+    def __init__(self, shared: TaskContext, request: Request, *, is_started: bool) -> None:
         self.request = request
         self.number = request.number
         self.is_started = is_started
@@ -308,7 +307,7 @@ class OpenHostCall:
     def next_ended(self) -> str | None:
         return next((str(number) for number in self._shared.ended), None)
 
-    async def waited(
+    async def waited[AnswerT](
         self, answer: Coroutine[Any, Any, AnswerT], *, leaves: bool = False
     ) -> AnswerT:
         return await self._shared.waited(answer, leaves=leaves)
@@ -316,13 +315,15 @@ class OpenHostCall:
     async def sleep(self, seconds: float) -> None:
         await self.waited(trio.sleep(seconds))  # noqa: ASYNC105 - `waited` awaits it
 
-    async def wait_with_clock_paused(self, answer: Coroutine[Any, Any, AnswerT]) -> AnswerT:
+    async def wait_with_clock_paused[AnswerT](
+        self, answer: Coroutine[Any, Any, AnswerT]
+    ) -> AnswerT:
         if self.is_started and not self._shared.is_native:  # the guest may still be computing
             return await answer
         with self._shared.clock_paused():
             return await answer
 
-    async def in_thread(self, function: Callable[[], AnswerT]) -> AnswerT:
+    async def in_thread[AnswerT](self, function: Callable[[], AnswerT]) -> AnswerT:
         limiter = self._agent_context.threads
         return await self.waited(
             trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=limiter)

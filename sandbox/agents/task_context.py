@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Coroutine, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
@@ -46,7 +46,6 @@ if TYPE_CHECKING:
 # measured at 2 to 4 ms per MiB.
 MS_PER_MIB = 5.0
 LOG_LINE_CHARS = 200  # length of a log line without the agent's text
-AnswerT = TypeVar("AnswerT")
 QUESTION_CHARS_MAX = 1_000  # leaves room for the answer in an approval request on a phone
 SUMMARY_CHARS_MAX: Final = 200
 _NOTHING_SPENT: Final = Account()
@@ -480,7 +479,7 @@ class TaskContext:
             return "the task is being cancelled"
         return self._node.stopped or "the agent is no longer working on the task"
 
-    async def waited(
+    async def waited[AnswerT](
         self, answer: Coroutine[Any, Any, AnswerT], *, leaves: bool = False
     ) -> AnswerT:
         """Await `answer`, raising ActFailed if the task is cancelled or interrupted first.

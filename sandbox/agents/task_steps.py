@@ -62,7 +62,7 @@ class TaskSteps:
         postgres: Set if the task's process has databases.
     """
 
-    def __init__(self, context: "TaskContext") -> None:
+    def __init__(self, context: TaskContext) -> None:
         self.is_process_shared = False
         self.marks: set[int] = set()
         self.postgres: TaskPostgres | None = None

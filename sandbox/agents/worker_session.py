@@ -14,7 +14,7 @@ A worker that does not read it blocks only its own session, until the deadline.
 import signal
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 import trio
 
@@ -122,9 +122,6 @@ class CallAnswerer(Protocol):
         """Like `abandon`, but let the node read paid responses to their end for their cost."""
 
 
-AnswererT = TypeVar("AnswererT", bound=CallAnswerer)
-
-
 @dataclass(slots=True)
 class _StartedCall:
     is_external: bool  # the call has an effect outside the node
@@ -133,7 +130,7 @@ class _StartedCall:
 
 
 @dataclass(slots=True, eq=False)
-class WorkerSession(Generic[AnswererT]):
+class WorkerSession[AnswererT: CallAnswerer]:
     """Exchanges frames with a worker for one task, whose host calls `attempt` handles."""
 
     worker: Worker

@@ -203,7 +203,7 @@ class TaskPort(Protocol):
 
     async def wait(
         self, *, task_id: bytes, ids: Sequence[str], timeout_s: float
-    ) -> "EndedTask | None":
+    ) -> EndedTask | None:
         """Wait for one of the subtasks `ids` to end, and return it, or None after `timeout_s`.
 
         The sandbox passes only ids that this task got from `send`.
@@ -235,7 +235,7 @@ class DelegationPort(Protocol):
 
     def send(
         self,
-        task: "TaskRun",
+        task: TaskRun,
         number: int,
         *,
         target: str,
@@ -249,10 +249,10 @@ class DelegationPort(Protocol):
         context ID to create a subtask. This writes in the open transaction.
         """
 
-    def late_questions(self, task: "TaskRun", target: str | None = None) -> dict[bytes, str]:
+    def late_questions(self, task: TaskRun, target: str | None = None) -> dict[bytes, str]:
         """Return the IDs of the open questions of earlier turns' subtasks, by subtask."""
 
-    def question_for(self, task: "TaskRun", target: str) -> PostedQuestion | None:
+    def question_for(self, task: TaskRun, target: str) -> PostedQuestion | None:
         """Return the late question of `target` that the task's message quotes or follows.
 
         Raises PortRefused if only other questions are open.
@@ -264,13 +264,13 @@ class DelegationPort(Protocol):
         Return None if the owner cannot reach it.
         """
 
-    def ask_sender(self, task: "TaskRun", number: int, subtask: str) -> None:
+    def ask_sender(self, task: TaskRun, number: int, subtask: str) -> None:
         """Put a subtask's open question, if any, to the task's sender, in the open transaction."""
 
-    def is_still_asked(self, task: "TaskRun", number: int, subtask: str) -> bool:
+    def is_still_asked(self, task: TaskRun, number: int, subtask: str) -> bool:
         """Return whether the subtask still waits for a reply to the question from `ask_sender`."""
 
-    def pass_reply(self, task: "TaskRun", number: int, subtask: str, message_json: str) -> None:
+    def pass_reply(self, task: TaskRun, number: int, subtask: str, message_json: str) -> None:
         """Give the sender's reply to the subtask, in the open transaction. This is idempotent."""
 
 
@@ -318,7 +318,7 @@ class SendTask(HostCall):
         except PortRefused as refusal:
             return replace(self, refusal=refusal.fault)
 
-    def problem(self, task: "TaskRun", agent: AgentSpec, ports: "Ports") -> Fault | None:  # noqa: ARG002 - override
+    def problem(self, task: TaskRun, agent: AgentSpec, ports: Ports) -> Fault | None:  # noqa: ARG002 - override
         return self.refusal
 
     @property

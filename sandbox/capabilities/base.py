@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, Self
 
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
@@ -98,7 +98,7 @@ class Deny:
     missing: MissingRight | None = field(default=None, compare=False)
 
     @classmethod
-    def lacking(cls, missing: MissingRight) -> "Deny":
+    def lacking(cls, missing: MissingRight) -> Deny:
         """Build the refusal for a missing permission."""
         code = FaultCode.NOT_ALLOWED if missing.section else FaultCode.CAPABILITY_DENIED
         return cls(code, str(missing), missing)
@@ -196,12 +196,10 @@ class CallPreview:
     problem: Fault | None = None
     secrets: tuple[str, ...] = ()  # names of the secrets that would be injected
     facts: tuple[tuple[str, str], ...] = ()
-    within: "Callable[[Headroom], CallPreview] | None" = field(default=None, compare=False)
+    within: Callable[[Headroom], CallPreview] | None = field(default=None, compare=False)
     is_provisional: bool = False
 
 
-ResultT = TypeVar("ResultT")
-PortT = TypeVar("PortT")
 _PARAMETERS: Mapping[Any, Parameter] = {
     str: Parameter.TEXT,
     int: Parameter.U32,
@@ -272,7 +270,7 @@ class CallContext(Protocol):
     def agent(self) -> AgentSpec: ...
 
     @property
-    def task(self) -> "TaskRun": ...
+    def task(self) -> TaskRun: ...
 
     @property
     def steps(self) -> StepRecorder: ...
@@ -283,7 +281,7 @@ class CallContext(Protocol):
         ...
 
     @property
-    def ports(self) -> "Ports": ...
+    def ports(self) -> Ports: ...
 
     @property
     def me(self) -> str:
@@ -317,7 +315,7 @@ class CallContext(Protocol):
         """Restart the guest's wall-clock limit, capped at the task's expiry."""
         ...
 
-    def mount(self, root: str) -> "ReadableDirectory": ...
+    def mount(self, root: str) -> ReadableDirectory: ...
 
     def labelled(self, answer: str) -> str | Fault:
         """Add the sources of the call's result to the task's label now, outside a transaction.
@@ -331,7 +329,7 @@ class CallContext(Protocol):
         """The text that the user typed into this task, if data flow is tracked."""
         ...
 
-    def objects_to(self, call: "HostCall") -> bool:
+    def objects_to(self, call: HostCall) -> bool:
         """Return whether the task's label would make `call` need approval. Raises PortRefused."""
         ...
 
@@ -346,11 +344,11 @@ class CallContext(Protocol):
         """Return whether every party on whose behalf the task runs has permission for `use`."""
         ...
 
-    def grants(self) -> "Grants":
+    def grants(self) -> Grants:
         """Return (party, daily spending limit) for each party on whose behalf the task runs."""
         ...
 
-    def refusal(self, call: "HostCall") -> str | None:
+    def refusal(self, call: HostCall) -> str | None:
         """Return why the host call `call` would be refused if this task made it now, or None."""
         ...
 
@@ -384,7 +382,7 @@ class CallContext(Protocol):
         """
         ...
 
-    async def waited(
+    async def waited[ResultT](
         self, answer: Coroutine[Any, Any, ResultT], *, leaves: bool = False
     ) -> ResultT:
         """Await `answer`, raising ActFailed if the task is cancelled or interrupted first.
@@ -398,7 +396,9 @@ class CallContext(Protocol):
         """Sleep, raising ActFailed if the task is cancelled or interrupted first."""
         ...
 
-    async def wait_with_clock_paused(self, answer: Coroutine[Any, Any, ResultT]) -> ResultT:
+    async def wait_with_clock_paused[ResultT](
+        self, answer: Coroutine[Any, Any, ResultT]
+    ) -> ResultT:
         """Await `answer` without counting the wait against the agent's time limit."""
         ...
 
@@ -453,7 +453,7 @@ class CallContext(Protocol):
         """
         ...
 
-    async def in_thread(self, function: Callable[[], ResultT]) -> ResultT:
+    async def in_thread[ResultT](self, function: Callable[[], ResultT]) -> ResultT:
         """Run a blocking function in a thread. Stop waiting if the result is no longer needed."""
         ...
 
@@ -516,7 +516,7 @@ class HostCall:
         """
         return cls(*arguments)
 
-    def completed(self, context: CallContext) -> "HostCall":  # noqa: ARG002 - the default
+    def completed(self, context: CallContext) -> HostCall:  # noqa: ARG002 - the default
         """Return the call with whatever the node adds to the guest's arguments. Never raises."""
         return self
 
@@ -616,7 +616,7 @@ class HostCall:
         """Return the part of an encoded argument that replay compares with the stored call."""
         return argument
 
-    def legacy_read(self) -> "HostCall | None":
+    def legacy_read(self) -> HostCall | None:
         """Return a call with an older release's result, if `as_released` cannot derive that."""
         return None
 
@@ -646,11 +646,11 @@ class HostCall:
         assert self.capability is not None, "only calls with a capability need a permission"
         return Use(self.capability, target or state.target, is_payment=state.cost is not None)
 
-    def preview(self, agent: str, ports: "Ports") -> CallPreview:  # noqa: ARG002 - the default
+    def preview(self, agent: str, ports: Ports) -> CallPreview:  # noqa: ARG002 - the default
         """Return details of the call that only the node knows, such as its cost and route."""
         return CallPreview()
 
-    def problem(self, task: "TaskRun", agent: AgentSpec, ports: "Ports") -> Fault | None:  # noqa: ARG002 - the default
+    def problem(self, task: TaskRun, agent: AgentSpec, ports: Ports) -> Fault | None:  # noqa: ARG002 - the default
         """Return why the node would refuse this call from `task`, before a user is asked."""
         return None
 
@@ -723,7 +723,7 @@ class Declaration:
     section: str | None = None
 
 
-def require_port(port: PortT | None, why: str) -> PortT:
+def require_port[PortT](port: PortT | None, why: str) -> PortT:
     """Return an optional `port`, or fail as `unavailable` with the reason `why` if it is None."""
     if port is None:
         raise ActFailed(FaultCode.UNAVAILABLE, why)

@@ -30,10 +30,10 @@ class BlobPort(Protocol):
     def read(self, holder: bytes, cid: str, *, offset: int, count: int) -> bytes:
         """Return up to `count` bytes of a blob that `holder` has access to."""
 
-    async def write(self, task: "TaskRun", data: bytes, *, size: int, offset: int) -> str:
+    async def write(self, task: TaskRun, data: bytes, *, size: int, offset: int) -> str:
         """Store the next chunk of a blob. Return its URL after the last chunk, else ""."""
 
-    def bodies(self, task: "TaskRun") -> BodyStore:
+    def bodies(self, task: TaskRun) -> BodyStore:
         """Return the storage for the large HTTP bodies of `task`."""
 
     def check(self, holder: bytes, json: str) -> None:

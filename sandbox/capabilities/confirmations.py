@@ -60,7 +60,7 @@ class UndoableChange:
 class ConfirmationPort(Protocol):
     """Records the node's own reports on a task. It ignores a task that is not the owner's."""
 
-    def confirm(self, task: "TaskRun", sentence: str, quote: str) -> None:
+    def confirm(self, task: TaskRun, sentence: str, quote: str) -> None:
         """Record a change, in the transaction that makes it. Raises PortRefused.
 
         Text that an agent chose freely belongs in `quote`, and never in `sentence`.
@@ -69,5 +69,5 @@ class ConfirmationPort(Protocol):
     def confirm_undoable(self, task_id: bytes, change: UndoableChange) -> None:
         """Like `confirm`, for a task that is known to be the owner's and may already have ended."""
 
-    def note_takeover(self, task: "TaskRun", takeover: ModelTakeover) -> None:
+    def note_takeover(self, task: TaskRun, takeover: ModelTakeover) -> None:
         """Record that a fallback model has answered, once per task and outage. Never raises."""

@@ -63,10 +63,10 @@ class ConversationPort(Protocol):
     def reply_key(self, task_id: bytes) -> bytes:
         """Return the key that a task waits on in order to be woken when its sender replies."""
 
-    def write(self, task: "TaskRun", number: int, text: str, *, offset: int = 0) -> None:
+    def write(self, task: TaskRun, number: int, text: str, *, offset: int = 0) -> None:
         """Stream `text` to the sender, at `offset` within this call's output. Never raises."""
 
-    def end_line(self, task: "TaskRun", number: int) -> None:
+    def end_line(self, task: TaskRun, number: int) -> None:
         """End the current line of the task's streamed output. Never raises.
 
         This also sends any text that was held back to be checked for secrets.
@@ -141,7 +141,7 @@ class AskSender(CallWithoutTarget):
     timeout_ms: int | None = None
 
     @classmethod
-    def read(cls, question: object) -> "Self | GiveUpCall":  # type: ignore[override]
+    def read(cls, question: object) -> Self | GiveUpCall:  # type: ignore[override]
         if not isinstance(question, dict):
             return cls(guest_json.check_parts(question))
         if question.keys() == {"withdraw"} and type(question["withdraw"]) is int:

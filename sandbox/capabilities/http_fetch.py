@@ -638,7 +638,7 @@ class Fetch(HostCall):
     def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - override
         return Use(Capability.HTTP_FETCH, url=self.request.url, method=self.request.method)
 
-    def preview(self, agent: str, ports: "Ports") -> CallPreview:
+    def preview(self, agent: str, ports: Ports) -> CallPreview:
         if ports.secrets is None:
             return CallPreview()
         url = self.request.url

@@ -91,20 +91,20 @@ class LabelPort(Protocol):
     def mark(self, agent: str, store: str, label: Label) -> None:
         """Record that an agent's journal, database or MCP server now has data with `label`."""
 
-    def sender(self, task: "TaskRun") -> str:
+    def sender(self, task: TaskRun) -> str:
         """Return the name of the task's sender as it appears in data flow labels.
 
         The name starts with `peer:`, `client:` or `agent:`. It is empty if a user sent the task.
         """
 
-    def of_message(self, task: "TaskRun", rules: LabelRules, *, reply: int | None = None) -> Label:
+    def of_message(self, task: TaskRun, rules: LabelRules, *, reply: int | None = None) -> Label:
         """Return the data flow label of the message that started the task.
 
         If `reply` is a host call number, return the label of the reply to that call's question
         instead.
         """
 
-    def of_origin(self, task: "TaskRun", origin: str, rules: LabelRules) -> Label | None:
+    def of_origin(self, task: TaskRun, origin: str, rules: LabelRules) -> Label | None:
         """Return the label of the `origin` that a part from the task's user states.
 
         Return None if the origin is unknown, or the sending node is not one of the owner's.

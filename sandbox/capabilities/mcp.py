@@ -168,13 +168,13 @@ _KEY: Final = re.compile(r'"(?:[^"\\]|\\.)*"?|[^."\[\]]+')
 class ToolPort(Protocol):
     """The interface to agents' MCP servers."""
 
-    async def list_tools(self, agent: str, server_name: str, *, stop_reason: "StopCheck") -> str:
+    async def list_tools(self, agent: str, server_name: str, *, stop_reason: StopCheck) -> str:
         """Return the tools that an agent may call, as JSON."""
 
-    async def call_tool(self, agent: str, request: CallTool, *, stop_reason: "StopCheck") -> str:
+    async def call_tool(self, agent: str, request: CallTool, *, stop_reason: StopCheck) -> str:
         """Call a tool and return its result as JSON."""
 
-    async def pin_tools(self, agent: str, server: str, *, stop_reason: "StopCheck") -> None:
+    async def pin_tools(self, agent: str, server: str, *, stop_reason: StopCheck) -> None:
         """Connect to an MCP server, and pin (record) its tool definitions if they are new."""
 
     def pin_problem(self, agent: str, request: CallTool) -> str | None:
@@ -267,7 +267,7 @@ class UseTool(HostCall):
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - interface
         return _decide(agent, self.asked.server, self.asked.tool)
 
-    def preview(self, agent: str, ports: "Ports") -> CallPreview:
+    def preview(self, agent: str, ports: Ports) -> CallPreview:
         if ports.tools is None:
             return CallPreview()
         if problem := ports.tools.pin_problem(agent, self.asked):

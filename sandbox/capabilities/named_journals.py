@@ -147,7 +147,7 @@ class JournalRead(JournalCall):
         source = labels_of(context).of_entries(self.journal)
         return Flow(source, reads=journal_store(agent.name, self.journal))
 
-    def problem(self, task: "TaskRun", agent: AgentSpec, ports: "Ports") -> Fault | None:  # noqa: ARG002 - override
+    def problem(self, task: TaskRun, agent: AgentSpec, ports: Ports) -> Fault | None:  # noqa: ARG002 - override
         return own.read_refusal(agent, self.journal, ports)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override

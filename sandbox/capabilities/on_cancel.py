@@ -25,7 +25,7 @@ class OnCancelPort(Protocol):
     The node sends it on the task's behalf, because a cancelled task cannot make requests.
     """
 
-    def keep(self, task: "TaskRun", request_json: str) -> None:
+    def keep(self, task: TaskRun, request_json: str) -> None:
         """Store the HTTP request to send if `task` is abandoned, in the open transaction."""
 
 

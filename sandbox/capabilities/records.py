@@ -55,18 +55,18 @@ Json = dict[str, Any]
 class RecordPort(Protocol):
     """The node's records and files. Every method may raise `PortRefused`."""
 
-    async def read(self, context: CallContext, call: "RecordRead") -> Json:
+    async def read(self, context: CallContext, call: RecordRead) -> Json:
         """Return the result of a read, which includes the task's staged patches."""
 
-    async def plan(self, context: CallContext, call: "PlannedCall") -> None:
+    async def plan(self, context: CallContext, call: PlannedCall) -> None:
         """Fill `call.plan`, which is valid until the next checkpoint."""
 
-    def stage(self, call: "PlannedCall") -> Json:
+    def stage(self, call: PlannedCall) -> Json:
         """Stage the planned entries in the open transaction, and return the call's result."""
 
-    async def read_piece(self, context: CallContext, call: "ReadFilePiece") -> bytes: ...
+    async def read_piece(self, context: CallContext, call: ReadFilePiece) -> bytes: ...
 
-    async def write_piece(self, context: CallContext, call: "WriteFilePiece", upload: str) -> None:
+    async def write_piece(self, context: CallContext, call: WriteFilePiece, upload: str) -> None:
         """Add to an upload. Its failure is only reported by `plan`, so that replay cannot fail."""
 
 
@@ -255,7 +255,7 @@ class UpdateRecords(PlannedCall):
         source = labels_of(context).of_entries(self.journal)
         return Flow(source, exit=write.exit, reads=write.writes, writes=write.writes)
 
-    def problem(self, task: "TaskRun", agent: AgentSpec, ports: "Ports") -> Fault | None:  # noqa: ARG002 - override
+    def problem(self, task: TaskRun, agent: AgentSpec, ports: Ports) -> Fault | None:  # noqa: ARG002 - override
         return own.read_refusal(agent, self.journal, ports)
 
 

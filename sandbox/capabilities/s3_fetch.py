@@ -65,7 +65,7 @@ def _recognized(agent: AgentSpec, request: FetchRequest) -> S3Request:
 
 
 def access_key(
-    secrets: "SecretsPort | None", agent: str, grant: BucketGrant, *, is_used: bool
+    secrets: SecretsPort | None, agent: str, grant: BucketGrant, *, is_used: bool
 ) -> AccessKey:
     """Return the current key for `grant`, and audit that if it `is_used`. Raises PortRefused."""
     stored = secrets.injections(agent, grant.key_url, "GET", are_sent=is_used) if secrets else ()
@@ -171,7 +171,7 @@ class S3Fetch(Fetch):
         use = Fetch.use(self, target, state)
         return replace(use, url=url, method=method, more_urls=tuple(more_urls))
 
-    def preview(self, agent: str, ports: "Ports") -> CallPreview:
+    def preview(self, agent: str, ports: Ports) -> CallPreview:
         preview = CallPreview(fields=("http_fetch.secret",), secrets=(self.s3.grant.secret,))
         try:
             access_key(ports.secrets, agent, self.s3.grant, is_used=False)

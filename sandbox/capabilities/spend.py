@@ -118,7 +118,7 @@ class SpendPort(Protocol):
                 is then unknown.
         """
 
-    def account(self, agent: str, grants: "Grants") -> Account:
+    def account(self, agent: str, grants: Grants) -> Account:
         """Return today's spending, reserved money and limits for an agent and its requesters.
 
         `grants` lists each party that requested the task, with its daily limit.
@@ -150,7 +150,7 @@ class SpendPort(Protocol):
     async def pay(self, *, task_id: bytes, number: int, agent: str, charge: Charge) -> str:
         """Make the payment that was reserved for this call; return the receipt as JSON."""
 
-    def quote(self, agent: str, cost: Cost, grants: "Grants") -> str:
+    def quote(self, agent: str, cost: Cost, grants: Grants) -> str:
         """Check whether a payment of `cost` would be allowed, without making it.
 
         Return JSON with the verdict, and with the reason if the payment would be refused.
@@ -239,7 +239,7 @@ class Pay(CallWithoutTarget):
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         return Flow(exit=Egress(Reach.SENDS, f"payee:{self.charge.cost.payee}", (self.scope(""),)))
 
-    def preview(self, agent: str, ports: "Ports") -> CallPreview:  # noqa: ARG002 - override
+    def preview(self, agent: str, ports: Ports) -> CallPreview:  # noqa: ARG002 - override
         return CallPreview(cost=self.charge.cost)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override

@@ -16,10 +16,10 @@ class StepPort(Protocol):
     Each method commits, or raises `PortRefused`.
     """
 
-    def record(self, task: "TaskRun", step_json: str) -> int:
+    def record(self, task: TaskRun, step_json: str) -> int:
         """Store a progress step, such as a tool call, with secrets redacted. Return its number."""
 
-    def note_resumed(self, task: "TaskRun", why: str) -> None:
+    def note_resumed(self, task: TaskRun, why: str) -> None:
         """Add a step noting that the task resumed after an interruption."""
 
 

@@ -78,7 +78,7 @@ def _slices(chunks: Iterable[bytes]) -> Iterator[bytes]:
             yield chunk[start : start + _SLICE_BYTES]
 
 
-def _new_stream(encoding: str, first_byte: int, members: int) -> "zlib._Decompress":
+def _new_stream(encoding: str, first_byte: int, members: int) -> zlib._Decompress:
     if members > MEMBERS_MAX:
         raise MalformedInput(f"has more than {MEMBERS_MAX} gzip members")
     if encoding != "deflate":
@@ -90,7 +90,7 @@ def _new_stream(encoding: str, first_byte: int, members: int) -> "zlib._Decompre
     return zlib.decompressobj(zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS)
 
 
-def _content_before_error(stream: "zlib._Decompress", data: bytes) -> bytes:
+def _content_before_error(stream: zlib._Decompress, data: bytes) -> bytes:
     """Return what `data` decompresses to, up to its error.
 
     Python discards the output of a call that fails, so a wrong checksum would hide the content.

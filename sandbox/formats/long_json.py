@@ -55,7 +55,7 @@ async def read(data: bytes | bytearray, *, values_max: int = guest_json.VALUES_M
         if len(data) <= min(PIECE_CHARS, values_max):
             return _DECODER.decode(data.decode(errors="surrogatepass"))
         return await _PieceReader(await _decoded(data), values_max).whole()
-    except (json.JSONDecodeError, UnicodeDecodeError, RecursionError):
+    except json.JSONDecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 

@@ -101,7 +101,7 @@ def outcomes_in(body: bytes) -> list[KeyOutcome]:
     return outcomes
 
 
-def _parsed(body: bytes, root_name: str) -> "Element":
+def _parsed(body: bytes, root_name: str) -> Element:
     from xml.etree import ElementTree  # most nodes never need it
 
     try:
@@ -117,7 +117,7 @@ def _parsed(body: bytes, root_name: str) -> "Element":
     return root
 
 
-def _name(element: "Element") -> str:
+def _name(element: Element) -> str:
     return element.tag.rpartition("}")[2]
 
 

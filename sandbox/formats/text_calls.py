@@ -40,7 +40,7 @@ def calls_in(text: str, offered: Container[str]) -> list[tuple[str, str]]:
     try:
         value, end = json.JSONDecoder(strict=False).raw_decode(text)
         calls = [_read_call(call) for call in (value if isinstance(value, list) else [value])]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
     # Only closing tags and one surplus brace may follow the JSON.
     is_whole = not _after_tags(text[end:].removeprefix("}"))

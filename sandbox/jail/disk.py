@@ -79,7 +79,7 @@ def _files_below(above: int, name: str, depth: int) -> Iterator[os.stat_result]:
                         yield from _files_below(opened, entry.name, depth + 1)
         finally:
             os.close(opened)
-    except (FileNotFoundError, NotADirectoryError):  # removed or replaced during the scan
+    except FileNotFoundError, NotADirectoryError:  # removed or replaced during the scan
         return
     except OSError as failure:
         raise Uncountable(f"a directory cannot be read: {failure.strerror}") from failure

@@ -188,6 +188,6 @@ def started_before(pid: int, at_s: int) -> bool:
     try:
         output = subprocess.check_output(argv, env={"LC_ALL": "C", "TZ": "UTC0"}, text=True)
         began = time.strptime(output.strip(), "%a %b %d %H:%M:%S %Y")
-    except (OSError, ValueError, subprocess.CalledProcessError):
+    except OSError, ValueError, subprocess.CalledProcessError:
         return False
     return calendar.timegm(began) <= at_s

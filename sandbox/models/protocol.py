@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sandbox.capabilities.inference.prompt import LONG_BYTES
 from sandbox.errors import STATUS_OF, FaultCode, MalformedInput, ProviderRefusal
@@ -23,7 +23,6 @@ from sandbox.pacing.threads import in_thread, in_thread_if
 Json = dict[str, Any]
 Answer = Mapping[str, Any]  # the result of `inference.prompt`
 Event = tuple[str, Json | None]  # the name of a server-sent event or "", and its data
-RequestT = TypeVar("RequestT")
 
 BODY_BYTES_MAX: Final = 1 << 20  # larger requests take the slow path
 LONG_BODY_BYTES_MAX: Final = BODY_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_MAX
@@ -184,7 +183,9 @@ def refuse_keys(body: Json, *keys: str) -> None:
             raise MalformedInput(f"{key}: this node does not support this field")
 
 
-async def request_in(data: bytes | bytearray, read: Callable[[object], RequestT]) -> RequestT:
+async def request_in[RequestT](
+    data: bytes | bytearray, read: Callable[[object], RequestT]
+) -> RequestT:
     """Decode the JSON request body `data`, and return the result of calling `read` on it.
 
     A large body is processed incrementally or in a thread, so that it does not block the event

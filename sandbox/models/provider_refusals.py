@@ -187,7 +187,7 @@ def retry_after_s(headers: Iterable[tuple[str, str]], *, now_unix_s: float) -> f
             return min(float(values[name]) * unit_s, WAIT_S_MAX)
     try:
         wait_s = parsedate_to_datetime(values.get("retry-after", "")[:64]).timestamp() - now_unix_s
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return min(max(wait_s, 0.0), WAIT_S_MAX)
 

@@ -34,7 +34,7 @@ class ModelTraits:
             "input_modalities": ["text", "image"] if self.takes_images else ["text"],
         }
 
-    def shared_with(self, other: "ModelTraits") -> "ModelTraits":
+    def shared_with(self, other: ModelTraits) -> ModelTraits:
         """Return the limits that are valid for both models."""
         return ModelTraits(
             min(self.context_tokens, other.context_tokens),
@@ -51,7 +51,7 @@ class StatedTraits:
     answer_tokens: int | None = None
     takes_images: bool | None = None
 
-    def over(self, other: Self) -> "StatedTraits":
+    def over(self, other: Self) -> StatedTraits:
         """Return these traits, with missing values filled in from `other`."""
         return StatedTraits(
             self.context_tokens or other.context_tokens,

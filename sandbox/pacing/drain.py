@@ -28,7 +28,7 @@ KINDS_SHOWN_MAX: Final = 8
 
 @dataclass(eq=False, slots=True)
 class _Act:
-    owner: "OpenActs"
+    owner: OpenActs
     agent: str
     what: str
     is_queued: bool = False

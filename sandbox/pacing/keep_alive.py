@@ -8,11 +8,10 @@ All of the node's servers stream through `send_stream`.
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import trio
 
-ResponseT = TypeVar("ResponseT")
 Write = Callable[[bytes], Awaitable[None]]
 
 QUIET_S: Final = 10.0  # the manual promises 15 s, even on a busy node
@@ -20,7 +19,7 @@ COMMENT: Final = b": \n\n"  # an SSE comment, which clients ignore
 
 
 @dataclass(frozen=True, slots=True)
-class StreamEnd(Generic[ResponseT]):
+class StreamEnd[ResponseT]:
     """The two possible endings of an HTTP response that may be streamed.
 
     `whole` is the complete response to send if streaming has not started. Otherwise `piece` is sent
@@ -31,10 +30,10 @@ class StreamEnd(Generic[ResponseT]):
     piece: bytes
 
 
-StreamWork = Callable[[Write], Awaitable[StreamEnd[ResponseT] | None]]
+type StreamWork[ResponseT] = Callable[[Write], Awaitable[StreamEnd[ResponseT] | None]]
 
 
-async def send_stream(
+async def send_stream[ResponseT](
     work: StreamWork[ResponseT],
     *,
     begin: Callable[[], Awaitable[None]],

@@ -1,16 +1,13 @@
 """Wait for a result, unless something else happens first."""
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
 from sandbox.errors import first_of
 
-ResultT = TypeVar("ResultT")
 
-
-async def result_unless(
+async def result_unless[ResultT](
     work: Callable[[], Awaitable[ResultT]], interruption: Callable[[], Awaitable[None]]
 ) -> ResultT | None:
     """Return the result of `work`, or cancel it and return None if `interruption` returns first.

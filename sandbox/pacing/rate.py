@@ -190,7 +190,7 @@ class LoopShare:
         self._unbroken_ms = 0.0  # used since other tasks last ran
         self._waiting = 0  # tasks that wait for idle time
 
-    def sharing_budget(self, *, takes_idle_time: Callable[[], bool]) -> "LoopShare":
+    def sharing_budget(self, *, takes_idle_time: Callable[[], bool]) -> LoopShare:
         """Return a `LoopShare` that draws on the same event loop time budget as this one.
 
         `takes_idle_time` returns whether the new one may exceed the budget while the loop is idle.
@@ -334,17 +334,17 @@ class _Meter:
     def __init__(self) -> None:
         self._tasks: set[trio.lowlevel.Task] = set()
 
-    def watch(self, task: "trio.lowlevel.Task") -> None:
+    def watch(self, task: trio.lowlevel.Task) -> None:
         import trio
 
         trio.lowlevel.add_instrument(self)  # type: ignore[arg-type]  # idempotent
         self._tasks.add(task)
 
-    def task_spawned(self, task: "trio.lowlevel.Task") -> None:
+    def task_spawned(self, task: trio.lowlevel.Task) -> None:
         if task.context.get(_charged) is not None:
             self._tasks.add(task)
 
-    def task_exited(self, task: "trio.lowlevel.Task") -> None:
+    def task_exited(self, task: trio.lowlevel.Task) -> None:
         """Charge the task's final step, and stop tracking it."""
         if task in self._tasks:
             self.after_task_step(task)
@@ -354,19 +354,19 @@ class _Meter:
 
                 trio.lowlevel.remove_instrument(self)  # type: ignore[arg-type]
 
-    def before_task_step(self, task: "trio.lowlevel.Task") -> None:
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
         share = task.context.get(_charged)
         if share is not None:
             share._start_timer()
 
-    def after_task_step(self, task: "trio.lowlevel.Task") -> None:
+    def after_task_step(self, task: trio.lowlevel.Task) -> None:
         share = task.context.get(_charged)
         if share is not None and task in self._tasks:
             share._stop_timer()
 
 
 @cache
-def _meters() -> "trio.lowlevel.RunVar[_Meter]":
+def _meters() -> trio.lowlevel.RunVar[_Meter]:
     import trio
 
     return trio.lowlevel.RunVar("meter")

@@ -2,16 +2,13 @@
 
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 import trio
 
 from sandbox.pacing import rate
 
-ResultT = TypeVar("ResultT")
 
-
-async def in_thread(
+async def in_thread[ResultT](
     work: Callable[[], ResultT], charge: Callable[[float], None] = rate.charge
 ) -> ResultT:
     """Run `work` in a thread, and pass its CPU time in milliseconds to `charge`.
@@ -34,6 +31,6 @@ async def in_thread(
         charge(1_000 * used_s)
 
 
-async def in_thread_if(work: Callable[[], ResultT], *, is_long: bool) -> ResultT:
+async def in_thread_if[ResultT](work: Callable[[], ResultT], *, is_long: bool) -> ResultT:
     """Run `work` in a thread if `is_long`. Otherwise run it inline, which is cheaper."""
     return await in_thread(work) if is_long else work()

@@ -83,7 +83,7 @@ async def read_opening(
                 else:
                     unanswered.remove(body)
                     await driver.send_all(b"N")
-    except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+    except trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError:
         raise StartupRefused("the startup packet did not arrive") from None
 
 

@@ -35,7 +35,7 @@ class CancelKey:
     secret: bytes = field(repr=False)
 
     @classmethod
-    def parse(cls, body: bytes) -> "CancelKey | None":
+    def parse(cls, body: bytes) -> CancelKey | None:
         if len(body) - 4 not in _SECRET_BYTES:
             return None
         return cls(int.from_bytes(body[:4]), body[4:])

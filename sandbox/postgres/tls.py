@@ -153,7 +153,7 @@ def certificate_hash(der: bytes) -> bytes:
     try:
         certificate = x509.load_der_x509_certificate(der)
         algorithm = certificate.signature_hash_algorithm
-    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
+    except ValueError, UnsupportedAlgorithm, x509.InvalidVersion:
         return b""
     if algorithm is None:  # Ed25519 signs without a separate hash
         return b""

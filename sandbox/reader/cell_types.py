@@ -2,7 +2,7 @@
 
 import re
 import unicodedata
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 _CURRENCY_CHARS_MAX: Final = 9  # the file controls this text, which is repeated in every row
 _FORMULA_CHARS_MAX: Final = 1_000  # bounds the regex work; real sums are much shorter
@@ -23,7 +23,6 @@ _RANGE_COLUMNS: Final = re.compile(r"\b([A-Z]{1,3})\d{0,7}:([A-Z]{1,3})\d{0,7}\b
 _CELL_REFERENCE: Final = re.compile(r"\b([A-Z]{1,3})(\d{1,7})\b")
 # The formula in the total row of an Excel table, such as SUBTOTAL(109,Costs[Amount]).
 _TABLE_TOTAL: Final = re.compile(r"SUBTOTAL\(\d{1,3},\w{0,255}\[[^@#]{1,255}\]\)")
-CellT = TypeVar("CellT")
 
 
 class Number(str):
@@ -53,7 +52,7 @@ class Merges:
         if last_row > first_row:
             self._starts.setdefault(first_row, []).append((column, last_row))
 
-    def covering(self, row: int, cells: dict[int, CellT]) -> dict[int, CellT]:
+    def covering[CellT](self, row: int, cells: dict[int, CellT]) -> dict[int, CellT]:
         """Return the merged cells from above that cover a row of `cells`. Pass rows in order."""
         self._open = {
             column: (cell, last_row)

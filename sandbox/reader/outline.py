@@ -4,7 +4,7 @@ import re
 import unicodedata
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sandbox.reader.cell_types import Number
 
@@ -76,10 +76,11 @@ class Slide(NamedTuple):
 
 Finding = TextSection | Remark
 Block = str | Heading | Grid | Slide | Finding  # a str is a paragraph
-ItemT = TypeVar("ItemT")
 
 
-def guarded(items: Iterable[ItemT], part: str = "it", page: int = 0) -> Iterator[ItemT | Remark]:
+def guarded[ItemT](
+    items: Iterable[ItemT], part: str = "it", page: int = 0
+) -> Iterator[ItemT | Remark]:
     """Yield from `items`. If that raises an error, yield a warning instead and stop.
 
     `part` and `page` tell the user which part of the document could not be read.
@@ -89,7 +90,7 @@ def guarded(items: Iterable[ItemT], part: str = "it", page: int = 0) -> Iterator
     except NotReadable as unreadable:
         why, remedy, *_ = unreadable.remark
         yield Remark(why if part == "it" else f"{part}: {why}", remedy, page)
-    except (MemoryError, RecursionError):
+    except MemoryError, RecursionError:
         yield Remark(f"{part} takes too much memory or time", "split it, or print it as PDF", page)
     except Exception:  # a corrupt file can raise anything
         yield Remark(f"{part} is broken", SAVE_AGAIN, page)

@@ -62,7 +62,7 @@ class PdfFile:
         found: list[Finding] = list(self._remarks()) if number == 1 else []
         try:
             text, remarks = self._page(number)
-        except (pypdfium2.PdfiumError, MemoryError):
+        except pypdfium2.PdfiumError, MemoryError:
             text = ""
             remarks = [BROKEN_PAGE]
         if len(text) > PAGE_CHARS_MAX:

@@ -197,7 +197,7 @@ class Reading:
             self._at += 1
             yield [found]
 
-    def _pages(self, pdf: "PdfFile", request: ReadRequest) -> Iterator[list[Finding]]:
+    def _pages(self, pdf: PdfFile, request: ReadRequest) -> Iterator[list[Finding]]:
         from sandbox.reader.pdf import BROKEN_PAGE
 
         recognised_max = pdf.recognised + RECOGNISED_MAX

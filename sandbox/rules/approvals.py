@@ -167,7 +167,7 @@ class RiskTable:
         self._known: dict[str, RiskRatedField] = {}
 
     @classmethod
-    def read(cls, values: Mapping[str, object], *, over: "RiskTable | None" = None) -> Self:
+    def read(cls, values: Mapping[str, object], *, over: RiskTable | None = None) -> Self:
         """Build a risk table from parsed TOML `values`, using the table `over` for defaults.
 
         A value is a tier, or a table ``{ tier = "high", weight = 60 }``. Nested tables and dotted

@@ -309,7 +309,7 @@ class Reservation:
     money: Money
     state: ReservationState = ReservationState.RESERVED
 
-    def commit(self, actual: Money) -> tuple["Reservation", int]:
+    def commit(self, actual: Money) -> tuple[Reservation, int]:
         """Record that the call cost `actual`.
 
         Return the updated reservation, and the change in the day's spending in micro-units. If the
@@ -329,14 +329,14 @@ class Reservation:
             case _:
                 assert_never(self.state)
 
-    def resolve(self, actual: Money) -> tuple["Reservation", int]:
+    def resolve(self, actual: Money) -> tuple[Reservation, int]:
         """Like `commit`, for a cost that is certain, so it also replaces an unknown outcome."""
         is_unknown = self.state is ReservationState.UNKNOWN
         return (replace(self, state=ReservationState.RESERVED) if is_unknown else self).commit(
             actual
         )
 
-    def release(self) -> tuple["Reservation", int]:
+    def release(self) -> tuple[Reservation, int]:
         """Cancel the reservation, because nothing was paid.
 
         Return the updated reservation, and the change in the day's spending in micro-units. A
@@ -346,7 +346,7 @@ class Reservation:
             return self, 0
         return replace(self, state=ReservationState.RELEASED), -self.money.micro
 
-    def lose(self) -> "Reservation":
+    def lose(self) -> Reservation:
         """Return the reservation with its outcome marked unknown, so it still counts as spent.
 
         A reservation that is already settled or released does not change.

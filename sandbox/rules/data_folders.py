@@ -50,7 +50,7 @@ def jail_path(folder: str) -> str:
     return f"/{PurePosixPath(folder).name}"
 
 
-def why_not_mountable(agent: "AgentSpec", folder: str) -> str:
+def why_not_mountable(agent: AgentSpec, folder: str) -> str:
     """Return why the agent's other settings forbid mounting `folder`, or ""."""
     name = PurePosixPath(folder).name
     if not agent.uses_runner:
@@ -68,7 +68,7 @@ def why_not_mountable(agent: "AgentSpec", folder: str) -> str:
 
 
 def why_refused(
-    agent: "AgentSpec", mounts: Sequence[str], parties: Sequence[Permissions], risks: RiskTable
+    agent: AgentSpec, mounts: Sequence[str], parties: Sequence[Permissions], risks: RiskTable
 ) -> str:
     """Return why a task for `parties` may not be in a process that has `mounts`, or "".
 
@@ -89,7 +89,7 @@ def why_refused(
     return ""
 
 
-def is_blanked(agent: "AgentSpec", folder: str, path: str) -> bool:
+def is_blanked(agent: AgentSpec, folder: str, path: str) -> bool:
     """Return whether the mount of `folder` hides the file `path`, so the SDK must refuse it."""
     return folder in agent.filesystem_mounted and CREDENTIALS.search(f"/{path}") is not None
 
@@ -131,7 +131,7 @@ def public_failure(agent: str, code: str, why: str, data: str = "mounted data") 
     )
 
 
-def advice(agent: "AgentSpec", why: str, *, is_import: bool = False) -> str:
+def advice(agent: AgentSpec, why: str, *, is_import: bool = False) -> str:
     """Return a suffix for the error `why` if the agent could not open a granted folder, or "".
 
     It can have the host's paths, unless `is_import`.

@@ -272,7 +272,7 @@ class EndpointRule:
         address = _address(self.host)
         return self.host == _LOCALHOST if address is None else address.is_loopback
 
-    def includes(self, other: "EndpointRule") -> bool:
+    def includes(self, other: EndpointRule) -> bool:
         """Return whether this rule allows everything that `other` does.
 
         `redirects` is ignored, because each hop of a redirect must match a rule anyway.
@@ -284,7 +284,7 @@ class EndpointRule:
             and self.covers_path(other.path)
         )
 
-    def overlaps(self, other: "EndpointRule") -> bool:
+    def overlaps(self, other: EndpointRule) -> bool:
         """Return whether some request matches both this rule and `other`."""
         return (
             (self._reaches(other) or other._reaches(self))
@@ -292,7 +292,7 @@ class EndpointRule:
             and (self.covers_path(other.path) or other.covers_path(self.path))
         )
 
-    def _reaches(self, other: "EndpointRule") -> bool:
+    def _reaches(self, other: EndpointRule) -> bool:
         if self.is_web:
             return not (other.is_private or other.is_loopback)
         is_same_port = (self.scheme, self.port) == (other.scheme, other.port)
@@ -433,7 +433,7 @@ def _is_a_label(label: str) -> bool:
 
     try:
         return idna.alabel(idna.ulabel(label)).decode() == label
-    except (idna.IDNAError, UnicodeError):
+    except idna.IDNAError, UnicodeError:
         return False
 
 

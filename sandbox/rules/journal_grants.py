@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from sandbox.agent_spec import AgentSpec
 
 
-def rules_for_unattended(spec: "AgentSpec", journal: str, *, is_shared: bool = True) -> list[str]:
+def rules_for_unattended(spec: AgentSpec, journal: str, *, is_shared: bool = True) -> list[str]:
     """Return an allow rule for each destination that needs approval after reading `journal`.
 
     This covers hosts, buckets, other journals and other nodes' agents. The node cannot know which

@@ -93,7 +93,7 @@ class Label:
         is_narrowed = self.outside - {SPEECH} <= {source for source, _ in self.narrowed}
         return is_narrowed and self.narrowed <= Label.of_folder(root, path).narrowed
 
-    def __or__(self, other: "Label") -> "Label":
+    def __or__(self, other: Label) -> Label:
         narrowed = _narrowed(self, other) if self.narrowed or other.narrowed else self.narrowed
         is_covered = other.outside <= self.outside and other.private <= self.private
         if is_covered and narrowed == self.narrowed:

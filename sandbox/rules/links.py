@@ -165,7 +165,7 @@ def _domains() -> frozenset[str]:
 
 
 @cache
-def _linkify() -> "LinkifyIt":
+def _linkify() -> LinkifyIt:
     from linkify_it import LinkifyIt
 
     options = {"fuzzy_link": True, "fuzzy_ip": True, "fuzzy_email": False}

@@ -118,7 +118,7 @@ def permissions_of_client(name: str, scope: Scope) -> Permissions:
 
 
 def refusal(
-    permissions: Iterable[Permissions], use: Use | None, agent: "AgentSpec | None" = None
+    permissions: Iterable[Permissions], use: Use | None, agent: AgentSpec | None = None
 ) -> tuple[FaultCode, str] | None:
     """Return an error code and message if any requester's `permissions` forbid a call, else None.
 
@@ -196,7 +196,7 @@ def _remedy(permissions: Permissions, use: Use | None) -> str:
     return f"; {permissions.hint} --cap {_quoted(cap)}"
 
 
-def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
+def _all_missing(permissions: Permissions, use: Use, agent: AgentSpec) -> str:
     """Return hint text with the other flags that a requester needs to use all of `agent`.
 
     The text has a `--cap` flag for each missing capability except that of the refused call `use`,

@@ -33,7 +33,7 @@ OUTSIDE_STEP: Final = (
 
 
 def refusal(
-    agent: "AgentSpec",
+    agent: AgentSpec,
     name: str,
     parties: Sequence[Permissions],
     label: Label,

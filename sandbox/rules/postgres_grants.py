@@ -93,7 +93,7 @@ def url_variable_error(variable: str) -> str | None:
     return None
 
 
-def why_unsupported(agent: "AgentSpec") -> str:
+def why_unsupported(agent: AgentSpec) -> str:
     """Return why this kind of agent cannot connect to a database, or ""."""
     if agent.workspace:
         return "a coding agent cannot use PostgreSQL, because a model chooses its commands"
@@ -102,7 +102,7 @@ def why_unsupported(agent: "AgentSpec") -> str:
     return ""
 
 
-def why_conflicting(agent: "AgentSpec") -> str:
+def why_conflicting(agent: AgentSpec) -> str:
     """Return why the agent's databases do not fit each other or its environment, or ""."""
     if max(len(agent.postgres), len(agent.url_env)) > DATABASES_MAX:
         return f"more than {DATABASES_MAX} databases"
@@ -119,7 +119,7 @@ def why_conflicting(agent: "AgentSpec") -> str:
     return ""
 
 
-def why_refused(agent: "AgentSpec", name: str, parties: Sequence["Permissions"]) -> str:
+def why_refused(agent: AgentSpec, name: str, parties: Sequence[Permissions]) -> str:
     """Return why a task for `parties` may not use the database `name`, or "".
 
     `agent` is the current configuration, which may be newer than the task.

@@ -27,6 +27,7 @@ import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import takewhile
 from typing import Annotated, Final, Self
 from urllib.parse import quote
@@ -34,7 +35,6 @@ from urllib.parse import quote
 from identity.cbor import NULLABLE, Record
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import METHODS, EndpointRule, Url, segments
-from sandbox.rules.multi_search import Matcher, matcher
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.reserved_hosts import S3_KEYS_HOST
 from sandbox.rules.s3_signatures import AccessKey
@@ -93,6 +93,8 @@ _HEADERS_REFUSED = re.compile(
     r"accept-encoding|connection|content-(encoding|length|type)|expect|host|keep-alive"
     r"|proxy-.*|te|trailer|transfer-encoding|upgrade|via"
 )
+# Takes the data, and returns (pattern number, start, end) for each match, ordered by end.
+type _Matcher = Callable[[bytes], list[tuple[int, int, int]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,8 +143,8 @@ class Search:
             for spelling in watch.spellings:
                 by_end.setdefault(spelling[-END_BYTES:], []).append((spelling, watch))
         self._spelled = list(by_end.values())
-        self._ends = matcher(list(by_end)) if by_end else None
-        self._starts: Matcher | None = None  # created on first use
+        self._ends = _matcher(list(by_end)) if by_end else None
+        self._starts: _Matcher | None = None  # created on first use
         self._begun: list[list[tuple[bytes, Watch]]] = []
         # Find bytes that occur in no encoding, where a stream can safely be split. Only whole byte
         # classes are used, so that the split points reveal nothing more about the secrets.
@@ -175,7 +177,7 @@ class Search:
                     third = spelling[: max(START_BYTES, len(spelling) // 3)]
                     by_start.setdefault(third, []).append((spelling, watch))
             self._begun = list(by_start.values())
-            self._starts = matcher(list(by_start))
+            self._starts = _matcher(list(by_start))
         lowered = data.lower()
         for number, start, end in self._starts(lowered):
             for spelling, watch in self._begun[number]:
@@ -693,7 +695,7 @@ def _pair(value: str, format_: str) -> str | None:
         return None
     try:
         return base64.b64decode(value, validate=True).decode("ascii")
-    except (binascii.Error, UnicodeDecodeError):
+    except binascii.Error, UnicodeDecodeError:
         return None
 
 
@@ -733,3 +735,10 @@ def credential_in(name: str, value: str) -> str | None:
 def is_for_vault(name: str, value: str) -> bool:
     """Return whether an environment variable holds a storable credential, rather than a path."""
     return not value.startswith("/") and credential_in(name, value) is not None
+
+
+def _matcher(patterns: Sequence[bytes]) -> _Matcher:
+    """Return a function that finds all matches of non-empty `patterns`, even overlapping ones."""
+    from ahocorasick_rs import BytesAhoCorasick
+
+    return partial(BytesAhoCorasick(patterns).find_matches_as_indexes, overlapping=True)

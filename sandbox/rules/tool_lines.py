@@ -257,7 +257,7 @@ class _FolderTree:
 
     path: str = ""
     mask: int = 0
-    children: dict[str, "_FolderTree"] = field(default_factory=dict)
+    children: dict[str, _FolderTree] = field(default_factory=dict)
 
 
 class _LineIndex:

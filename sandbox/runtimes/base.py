@@ -188,9 +188,9 @@ class Assignment:
     is_lone_prompt: Callable[[int, int | None], bool] = lambda _number, _following: False
     delays_new_calls: bool = False
     unsent: UnsentPort | None = None
-    postgres: "TaskPostgresPort | None" = None
-    steps: "StepsPort | None" = None
-    tenant: "Tenant | None" = None
+    postgres: TaskPostgresPort | None = None
+    steps: StepsPort | None = None
+    tenant: Tenant | None = None
 
 
 class StepsPort(Protocol):

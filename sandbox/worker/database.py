@@ -96,7 +96,7 @@ class _RequestReader:
 
 
 def _answer_all(
-    descriptor: int, requests: _RequestReader, sessions: "Sessions", cpu_s: float
+    descriptor: int, requests: _RequestReader, sessions: Sessions, cpu_s: float
 ) -> None:
     while True:
         try:

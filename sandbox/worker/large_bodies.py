@@ -174,7 +174,7 @@ def _body_of(request: dict[str, Any]) -> bytes:
         if isinstance(text := request.get("body"), str):
             return text.encode()
         return base64.b64decode(request.get("body_base64", ""), validate=True)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return b""
 
 

@@ -121,7 +121,7 @@ class ZygoteProcess:
             code, *payloads = payloads
             try:
                 self.python.use(code, request.growth_bytes)
-            except (OSError, WasmtimeError, ContractBroken):
+            except OSError, WasmtimeError, ContractBroken:
                 self._report(ChildEvent.REFUSED, request.number, errno.ENOEXEC)
                 return
             inherited = self.python.descriptors
@@ -234,7 +234,7 @@ class ZygoteProcess:
         try:
             permits = self._templates[request.template]
             channel = permits.request(request.number)
-        except (KeyError, OSError):
+        except KeyError, OSError:
             self._report(ChildEvent.REFUSED, request.number, errno.EAGAIN)
             return
         # If the fork fails or dies before announcing itself, its channel hangs up.
@@ -305,7 +305,7 @@ def main() -> int:
         ZygoteProcess(
             control, load=engine.load, compile_=engine.compile, python=PythonRuntime()
         ).serve()
-    except (BrokenPipeError, ConnectionResetError):
+    except BrokenPipeError, ConnectionResetError:
         return _EXIT_SIGNALLED
     return 0
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import chain
-from typing import Final, TypeAlias
+from typing import Final
 
 from identity.errors import IdentityError
 from identity.keys import Did
@@ -47,7 +47,7 @@ from sync.sql import SqlConnection
 UNREADABLE: Final = (DatabaseDamaged, JournalError, IdentityError, TypeError, ValueError)
 _BAD_MEMBERSHIP: Final = "the author's membership is corrupt"
 _CHUNK: Final = 1_024  # entries read at a time
-_Verified: TypeAlias = tuple[Frontier, Batch, Checkpoint]  # with the frontier before the batch
+type _Verified = tuple[Frontier, Batch, Checkpoint]  # with the frontier before the batch
 
 
 @dataclass(frozen=True, slots=True)
@@ -310,7 +310,7 @@ def _check(
     membership = None
     try:
         membership = kept_membership(database, store.authors.node_of(name.author), network=network)
-    except (DatabaseDamaged, IdentityError):
+    except DatabaseDamaged, IdentityError:
         why = why or _BAD_MEMBERSHIP
     held, sound = (
         size

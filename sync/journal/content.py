@@ -94,7 +94,7 @@ def content_of(originator: str, tag: str, text: str) -> EntryContent:
             case {"text": str(inner), "files": list(files)} if len(files) <= FILES_MAX:
                 inner.encode()
                 return EntryContent(originator, inner, None, tuple(map(EntryFile.from_json, files)))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         pass
     return EntryContent(originator, text)
 
@@ -106,7 +106,7 @@ def erasable_record(data: bytes) -> str | None:
         return None
     try:
         is_delete = json.loads(entry.text)["set"] in _DELETES
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         is_delete = False
     return None if is_delete else entry.tag
 
@@ -122,5 +122,5 @@ def _patch_files(text: str) -> tuple[EntryFile, ...]:
     try:
         (description,) = json.loads(text)["set"].values()
         return (EntryFile.from_json(description),)
-    except (ValueError, KeyError, AttributeError, RecursionError):
+    except ValueError, KeyError, AttributeError, RecursionError:
         return ()

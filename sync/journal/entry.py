@@ -209,7 +209,7 @@ class Entry:
         """
         try:
             time = _fast_parse_time(data)
-        except (IndexError, UnicodeDecodeError):
+        except IndexError, UnicodeDecodeError:
             time = None
         return cls.parse(data).time if time is None else time
 

@@ -14,7 +14,7 @@ to one subtree; a log of a million entries takes at most 20 answers.
 import math
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from sync.errors import DatabaseDamaged, EntriesRemoved
 from sync.journal.entry import Branch, Checkpoint, ForkProof
@@ -51,7 +51,7 @@ class _Search:
     until_s: float  # when the request times out
 
 
-Outcome: TypeAlias = Probe | ForkLocated | UnsignedEntries | None
+type Outcome = Probe | ForkLocated | UnsignedEntries | None
 
 
 class ForkSearch:

@@ -59,7 +59,7 @@ class TallyState:
         self.verdict = TallyVerdict.PENDING
         self.repeats = 0
 
-    def for_next_link(self) -> "TallyState":
+    def for_next_link(self) -> TallyState:
         """Return the part that outlives a link, so that reconnecting does not cost a tally."""
         return TallyState(answer=self.answer, differences=self.differences, asked_at=self.asked_at)
 

@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from sync.errors import DatabaseDamaged, JournalError
 from sync.journal.entry import Checkpoint, is_tombstone, tombstone_of
@@ -14,7 +13,7 @@ from sync.journal.tables.rows import Batch, Log
 from sync.journal.tables.tombstones import OWNER
 from sync.merkle import Frontier
 
-MayErase: TypeAlias = Callable[[str, bytes], bool]  # takes a journal and a node
+type MayErase = Callable[[str, bytes], bool]  # takes a journal and a node
 
 
 @dataclass(slots=True)

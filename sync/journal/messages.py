@@ -23,7 +23,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from itertools import pairwise
-from typing import Annotated, Any, Final, Protocol, Self, TypeAlias, cast, get_args
+from typing import Annotated, Any, Final, Protocol, Self, cast, get_args
 
 from identity import cbor
 from identity.cbor import OPTIONAL, Between, Length, Packed, Record
@@ -417,7 +417,7 @@ class TallyReply(Record):
             raise JournalError("the rows of a tally are not in order")
 
 
-Message: TypeAlias = (
+type Message = (
     Names
     | Digest
     | Have
@@ -436,7 +436,7 @@ Message: TypeAlias = (
     | TallyReply
 )
 # A message type's position in that union is its wire code.
-_KINDS: Final[tuple[type[Message], ...]] = get_args(Message)
+_KINDS: Final[tuple[type[Message], ...]] = get_args(Message.__value__)
 
 
 def encode(message: Message) -> bytes:
@@ -557,8 +557,8 @@ class EntriesAppended:
     journal: str
 
 
-Event: TypeAlias = LinkUp | LinkDown | LinkRoom | Received | Informed | LevelAsked | PolicyChanged
-Effect: TypeAlias = SendSync | Misbehaved | EntryNotKept | ForkFound | EntriesAppended
+type Event = LinkUp | LinkDown | LinkRoom | Received | Informed | LevelAsked | PolicyChanged
+type Effect = SendSync | Misbehaved | EntryNotKept | ForkFound | EntriesAppended
 
 
 class Policy(Protocol):

@@ -58,7 +58,7 @@ class IdRange(NamedTuple):
         last = self.start + self.width - 1
         return self.start.to_bytes(LOG_ID_BYTES), last.to_bytes(LOG_ID_BYTES)
 
-    def parts(self) -> list["IdRange"]:
+    def parts(self) -> list[IdRange]:
         starts = range(self.start, self.start + self.width, self.width // RANGE_PARTS)
         return [IdRange(start, self.depth + 1) for start in starts]
 

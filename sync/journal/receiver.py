@@ -7,7 +7,7 @@ A message is stored completely or not at all, so unverified entries are never bu
 
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 from identity.attestation import Attestation, open_attestation
 from identity.envelope import own_payload
@@ -93,7 +93,7 @@ class ProtocolViolation:
     why: str
 
 
-Intake: TypeAlias = Stored | NothingNew | Gap | NotAdmitted | Full | Diverges | ProtocolViolation
+type Intake = Stored | NothingNew | Gap | NotAdmitted | Full | Diverges | ProtocolViolation
 
 
 class Admission:
@@ -419,7 +419,7 @@ class EntryReceiver:
         try:
             over = Checkpoint.open(message.checkpoint, network=self._network)
             batch = _batch(replace(message, entries=message.entries[:inside]), edge)
-        except (JournalError, IdentityError):
+        except JournalError, IdentityError:
             return None
         rest = message.entries[inside:]
         head = batch.frontier.extended(leaves_of(rest))

@@ -63,7 +63,7 @@ class Shown(NamedTuple):
     logs_with_erasures: int = 0
     logs_with_forks: int = 0
 
-    def plus(self, other: "Shown", sign: int = 1) -> "Shown":
+    def plus(self, other: Shown, sign: int = 1) -> Shown:
         return Shown(
             (self.fingerprint + sign * other.fingerprint) % _MODULUS,
             self.hidden + sign * other.hidden,

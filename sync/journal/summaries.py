@@ -84,7 +84,7 @@ class Summary:
         """Return those of `rows` that this summary does not contain."""
         return [row for row in rows if self.get(row.log) != row]
 
-    def within(self, first: bytes, last: bytes) -> "Summary":
+    def within(self, first: bytes, last: bytes) -> Summary:
         """Return the rows with log IDs from `first` to `last` inclusive."""
         buckets = {
             byte: bucket for byte, bucket in self.buckets.items() if first[0] <= byte <= last[0]

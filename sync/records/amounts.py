@@ -70,7 +70,7 @@ class Total:
         self.form = max(self.form, _FORMS[type(value)])
         return True
 
-    def __add__(self, other: "Total") -> "Total":
+    def __add__(self, other: Total) -> Total:
         return Total(_EXACT.add(self.exact, other.exact), max(self.form, other.form))
 
     @property

@@ -10,7 +10,7 @@ Between two steps, anything may happen to the database.
 import json
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from json.encoder import encode_basestring
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sync.errors import RecordRefused
 from sync.journal.content import PATCH_MARK
@@ -21,8 +21,7 @@ from sync.records.merge import RECORD_BYTES_MAX, MergedRecord, PlacedPatch
 from sync.records.patch import Patch
 from sync.sql import SqlConnection
 
-ResultT = TypeVar("ResultT")
-Steps = Generator[None, None, ResultT]
+type Steps[ResultT] = Generator[None, None, ResultT]
 
 ROWS_MAX: Final = 256  # per step
 FOLLOWED_BYTES_MAX: Final = 1 << 20  # per step
@@ -64,7 +63,7 @@ class _Merge(NamedTuple):
     is_oversized: bool = False
 
 
-def finish(steps: Steps[ResultT]) -> ResultT:
+def finish[ResultT](steps: Steps[ResultT]) -> ResultT:
     """Run all `steps` at once, in the caller's transaction."""
     try:
         while True:

@@ -48,7 +48,7 @@ class KeySpan(NamedTuple):
     high: bytes
 
     @classmethod
-    def only(cls, key: bytes) -> "KeySpan":
+    def only(cls, key: bytes) -> KeySpan:
         return cls(key, key + b"\0")
 
 
@@ -68,7 +68,7 @@ class FieldIndex:
     query: Query = dataclasses.field(compare=False)
 
     @classmethod
-    def of(cls, query: Query, name: str, view: FieldView) -> "FieldIndex":
+    def of(cls, query: Query, name: str, view: FieldView) -> FieldIndex:
         default = query.defaults.get(name)
         keeps_null = default is not None and name in query.nullable
         # A newer Python may fold a character that this one does not know.

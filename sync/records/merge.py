@@ -62,7 +62,7 @@ class MergedRecord:
     _places: dict[str, int] = field(default_factory=dict)  # counts each patch's current writes
 
     @classmethod
-    def of(cls, patches: Iterable[PlacedPatch]) -> "MergedRecord":
+    def of(cls, patches: Iterable[PlacedPatch]) -> MergedRecord:
         """Merge patches, of which any may be repeated. The result is exact."""
         distinct = {(placed.log, placed.seq): placed for placed in patches}
         record: MergedRecord = cls()
@@ -73,7 +73,7 @@ class MergedRecord:
                 return record
             record = record.restarted()
 
-    def restarted(self) -> "MergedRecord":
+    def restarted(self) -> MergedRecord:
         """Return an empty record that stays exact while it is given the same patches again."""
         cuts = {name: Accumulator(known.cut) for name, known in self.accumulators.items()}
         return MergedRecord(accumulators=cuts)

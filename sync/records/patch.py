@@ -77,7 +77,7 @@ class Patch(NamedTuple):
             values = {name: FieldValue.of(value) for name, value in given.items()}
             patch = cls(fields["rank"], values, fields["seen"])
             return patch if len(fields) == 3 + has_file(text) and patch._is_valid() else None
-        except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        except ValueError, TypeError, KeyError, AttributeError, RecursionError:
             return None
 
     @property

@@ -70,7 +70,7 @@ class MergedField:
             changes.append((write, +1))
         return changes
 
-    def copy(self) -> "MergedField":
+    def copy(self) -> MergedField:
         by_log = {log: set(writes) for log, writes in self.by_log.items()}
         return MergedField(by_log, dict(self.replaced))
 

@@ -492,7 +492,7 @@ class Database:
         """Return the number of rows that the last INSERT, UPDATE or DELETE changed."""
         return self._connection.changes()
 
-    def reader(self) -> "Database":
+    def reader(self) -> Database:
         """Return a read-only connection for use in a thread. An in-memory database is copied."""
         if self.in_memory:
             connection = _connect(MEMORY, writes=True)

@@ -60,7 +60,7 @@ _WITHOUT_RECALLED: Final = """
     AND NOT EXISTS (SELECT 1 FROM json_each(messages) WHERE type != 'object')"""
 
 
-def _search_apart(database: "Database") -> None:
+def _search_apart(database: Database) -> None:
     """Format 1: add a format number, and move the search index to a separate file."""
     for table in ("text", "ids", "vectors", "models", "embedded"):
         database.execute(f"DROP TABLE IF EXISTS journal_{table}")
@@ -71,7 +71,7 @@ def _search_apart(database: "Database") -> None:
         database.execute("UPDATE task_calls SET request_hash = unhex('31' || hex(request_hash))")
 
 
-def _mutual_attestations(database: "Database") -> None:
+def _mutual_attestations(database: Database) -> None:
     """Format 2: record whether an agent countersigned its node's claim to run it."""
     columns = _columns(database, "journal_attestations")
     if columns and "mutual" not in columns:
@@ -80,7 +80,7 @@ def _mutual_attestations(database: "Database") -> None:
         )
 
 
-def _kept_bytes(database: "Database") -> None:
+def _kept_bytes(database: Database) -> None:
     """Format 3: track the total size of stored results per peer."""
     columns = _columns(database, "tasks_peers")
     if columns and "kept_bytes" not in columns:
@@ -91,7 +91,7 @@ def _kept_bytes(database: "Database") -> None:
         )
 
 
-def _titles(database: "Database") -> None:
+def _titles(database: Database) -> None:
     """Format 4: add task titles, and include finished tasks in the subtask index."""
     for table in ("tasks_sent", "tasks_received"):
         columns = _columns(database, table)
@@ -100,14 +100,14 @@ def _titles(database: "Database") -> None:
     database.execute("DROP INDEX IF EXISTS tasks_sent_made")  # the engine recreates it
 
 
-def _clients(database: "Database") -> None:
+def _clients(database: Database) -> None:
     """Format 5: record which API client submitted each sent task."""
     columns = _columns(database, "tasks_sent")
     if columns and "client" not in columns:
         database.execute("ALTER TABLE tasks_sent ADD COLUMN client TEXT")
 
 
-def _progress_count(database: "Database") -> None:
+def _progress_count(database: Database) -> None:
     """Format 6: count each sent task's progress updates, in order to number its events."""
     columns = _columns(database, "tasks_sent")
     if columns and "progress_count" not in columns:
@@ -116,7 +116,7 @@ def _progress_count(database: "Database") -> None:
         )
 
 
-def _questions(database: "Database") -> None:
+def _questions(database: Database) -> None:
     """Format 7: the outbox may hold questions and replies, which an older release cannot read.
 
     Only databases from release 0.1 run this migration, so it also records that they keep that
@@ -129,7 +129,7 @@ def _questions(database: "Database") -> None:
         database.execute(sql)
 
 
-def _journal_holes(database: "Database") -> None:
+def _journal_holes(database: Database) -> None:
     """Format 8: allow gaps in journal logs where old entries were removed."""
     columns = _columns(database, "journal_logs")
     for name in ("missing", "whole_from", "removed", "removed_bytes", "filled"):
@@ -144,14 +144,14 @@ def _journal_holes(database: "Database") -> None:
         )
 
 
-def _pools(database: "Database") -> None:
+def _pools(database: Database) -> None:
     """Format 9: allow a sent task to be addressed to a pool (all nodes with a given tag)."""
     columns = _columns(database, "tasks_sent")
     if columns and "pool" not in columns:
         database.execute("ALTER TABLE tasks_sent ADD COLUMN pool BLOB")
 
 
-def _labels(database: "Database") -> None:
+def _labels(database: Database) -> None:
     """Migrate to format 10, which release 0.2 refuses to open.
 
     That release would ignore newer tables, such as those for data flow labels.
@@ -176,7 +176,7 @@ def _labels(database: "Database") -> None:
         database.execute("INSERT INTO kept_defaults SELECT ?, agent FROM agent_modules", (kind,))
 
 
-def _task_steps(_: "Database") -> None:
+def _task_steps(_: Database) -> None:
     """Format 11: the database may hold the recorded actions (steps) of coding agents.
 
     No data changes. The new format number locks out older releases, which would leave the steps
@@ -184,7 +184,7 @@ def _task_steps(_: "Database") -> None:
     """
 
 
-def _assistant_memory(database: "Database") -> None:
+def _assistant_memory(database: Database) -> None:
     """Format 12: the database may hold assistant memory, named schedules and their notifications.
 
     The new format number locks out older releases, which would fail to erase an assistant's facts
@@ -202,7 +202,7 @@ def _assistant_memory(database: "Database") -> None:
         )
 
 
-def _release_0_6(database: "Database") -> None:
+def _release_0_6(database: Database) -> None:
     """Format 13: conversations may have an assistant's notes, and rows for unfinished tasks.
 
     It may also hold posts, channels, and the schedules that are not in runtime.toml.
@@ -217,7 +217,7 @@ def _release_0_6(database: "Database") -> None:
     _mark_agents(database, DECODED_GZIP)
 
 
-def _release_0_7(database: "Database") -> None:
+def _release_0_7(database: Database) -> None:
     """Format 14: the database may hold rows that release 0.6 would misread.
 
     - An event in `channel_inbox` may have more fields, such as `is_typed` and `references`.
@@ -256,7 +256,7 @@ def _release_0_7(database: "Database") -> None:
         )
 
 
-def _erasing(database: "Database") -> None:
+def _erasing(database: Database) -> None:
     """Format 15: `dropped_turns` lists tasks to erase, which release 0.7 would never do.
 
     This also deletes two kinds of copies that release 0.7 kept of text that the owner may have
@@ -280,13 +280,13 @@ def _erasing(database: "Database") -> None:
             database.execute(_WITHOUT_RECALLED, (number,))
 
 
-def _release_0_9(database: "Database") -> None:
+def _release_0_9(database: Database) -> None:
     """Format 16: the changes of release 0.9."""
     _charge_journal_logs(database)
     _unsynced_entries(database)
 
 
-def _charge_journal_logs(database: "Database") -> None:
+def _charge_journal_logs(database: Database) -> None:
     """Charge each stored log 1 KiB of its node's byte quota, which replaces the quota of logs."""
     if not _columns(database, "journal_sponsors"):
         return
@@ -303,7 +303,7 @@ def _charge_journal_logs(database: "Database") -> None:
     database.execute("DROP TABLE journal_sponsors")
 
 
-def _unsynced_entries(database: "Database") -> None:
+def _unsynced_entries(database: Database) -> None:
     """Record that it is unknown which peers have the logs that this node wrote."""
     _add_columns(database, "journal_logs", "unsynced_from INTEGER")
     if _columns(database, "journal_logs"):
@@ -311,13 +311,13 @@ def _unsynced_entries(database: "Database") -> None:
         database.execute(sql)
 
 
-def _journal_applications(database: "Database") -> None:
+def _journal_applications(database: Database) -> None:
     """Add what applications need to build on a journal."""
     _journal_feed(database)
     _add_columns(database, "turn_changes", "other TEXT")  # so that an undo covers facts
 
 
-def _journal_feed(database: "Database") -> None:
+def _journal_feed(database: Database) -> None:
     """Put the visible entries into their journals' feeds, one log after another."""
     if not _columns(database, "journal_logs") or _columns(database, "journal_arrivals"):
         return
@@ -350,13 +350,13 @@ def _journal_feed(database: "Database") -> None:
     )
 
 
-def _erasures_and_batches(database: "Database") -> None:
+def _erasures_and_batches(database: Database) -> None:
     """Format 18: count tombstones. The schema creates the new tables."""
     for name in ("erased", "withheld"):
         _add_columns(database, "journal_logs", f"{name} INTEGER NOT NULL DEFAULT 0")
 
 
-def _journal_peers(database: "Database") -> None:
+def _journal_peers(database: Database) -> None:
     """Format 19: the schema creates `journal_peers`.
 
     Only homes of release 0.9 or earlier run this migration, so it also marks their agents, whose
@@ -365,43 +365,43 @@ def _journal_peers(database: "Database") -> None:
     _mark_agents(database, SEVEN_FIELDS)
 
 
-def _journal_marks(_database: "Database") -> None:
+def _journal_marks(_database: Database) -> None:
     """Format 20: the schema creates `journal_marks`, `journal_late` and `journal_known_gaps`."""
 
 
-def _task_proofs(_database: "Database") -> None:
+def _task_proofs(_database: Database) -> None:
     """Format 21: the schema creates `tasks_unsent` and `task_calls_in_doubt`."""
 
 
-def _consumer_failures(_database: "Database") -> None:
+def _consumer_failures(_database: Database) -> None:
     """Format 22: the schema creates four `consumer_` tables, and `halt` gets new values."""
 
 
-def _moved_dates(_database: "Database") -> None:
+def _moved_dates(_database: Database) -> None:
     """Format 23: the schema creates `moved_dates`."""
 
 
-def _clock_setbacks(_database: "Database") -> None:
+def _clock_setbacks(_database: Database) -> None:
     """Format 24: the schema creates `clock_setbacks`."""
 
 
-def _lasting_calls(_database: "Database") -> None:
+def _lasting_calls(_database: Database) -> None:
     """Format 25: the schema creates `task_lasting_calls`, and `task_calls` gets reserved hashes."""
 
 
-def _runner_codes(_database: "Database") -> None:
+def _runner_codes(_database: Database) -> None:
     """Format 26: `agent_codes` and `task_codes` can name a version in the home's `kept-sources`."""
 
 
-def _native_deployments(_database: "Database") -> None:
+def _native_deployments(_database: Database) -> None:
     """Format 27: the records of the `deploy_` tables get fields for tier 2 and mounts."""
 
 
-def _safe_writes(_database: "Database") -> None:
+def _safe_writes(_database: Database) -> None:
     """Format 28: the schema creates `WRITES_SCHEMA`, and a token can have `journal-write`."""
 
 
-def _record_erasures(database: "Database") -> None:
+def _record_erasures(database: Database) -> None:
     """Format 29: report past erasures, and index the record IDs that an older release ignored."""
     if not _columns(database, "erasures"):
         return
@@ -433,7 +433,7 @@ def _record_erasures(database: "Database") -> None:
                     )
 
 
-def _entry_files(database: "Database") -> None:
+def _entry_files(database: Database) -> None:
     """Format 30: the schema creates the tables of files, which stored entries may already have."""
     if _columns(database, "journal_entries"):
         database.execute(
@@ -447,7 +447,7 @@ def _entry_files(database: "Database") -> None:
         )
 
 
-def _agent_records(database: "Database") -> None:
+def _agent_records(database: Database) -> None:
     """Format 31: a call can stage several entries. The schema creates `AGENT_RECORDS_SCHEMA`."""
     if (columns := _columns(database, "journal_staged")) and "part" not in columns:
         database.execute("CREATE TABLE staged_before AS SELECT * FROM journal_staged")
@@ -463,11 +463,11 @@ def _agent_records(database: "Database") -> None:
         database.execute("DROP TABLE staged_before")
 
 
-def _records(_database: "Database") -> None:
+def _records(_database: Database) -> None:
     """Format 32: the schema creates the record index, and `record_use`."""
 
 
-def _release_0_11(_database: "Database") -> None:
+def _release_0_11(_database: Database) -> None:
     """Format 33: the database may hold rows that release 0.10 would misread.
 
     - `kept_defaults` and `consumer_sizing` record what a home of 0.9 keeps.
@@ -476,11 +476,11 @@ def _release_0_11(_database: "Database") -> None:
     """
 
 
-def _tallies(_database: "Database") -> None:
+def _tallies(_database: Database) -> None:
     """Format 34: the schema creates the tables of permits, differences and peers' marks."""
 
 
-def _record_queries(database: "Database") -> None:
+def _record_queries(database: Database) -> None:
     """Format 35: the schema creates the indexes of queries, and all records are merged again.
 
     An earlier release has merged the operations of counters and sets as if they were plain values.
@@ -488,7 +488,7 @@ def _record_queries(database: "Database") -> None:
     discard_index(database, keep_ranks=True)
 
 
-def mark_old_home(database: "Database") -> None:
+def mark_old_home(database: Database) -> None:
     """Format 36: mark the home for `akshi_mesh/upgrade/`, and let all consumers size batches."""
     database.execute(KEPT_DEFAULTS)
     database.execute("INSERT OR IGNORE INTO kept_defaults VALUES (?, '')", (OLD_HOME,))
@@ -514,14 +514,14 @@ def mark_old_home(database: "Database") -> None:
         )
 
 
-def _stopped_agents(_database: "Database") -> None:
+def _stopped_agents(_database: Database) -> None:
     """Format 37: `agent_records` names the stopped agents, which an older node would start.
 
     The tables `former_peers` and `declined_offers` are new too.
     """
 
 
-def _mark_agents(database: "Database", kind: str) -> None:
+def _mark_agents(database: Database, kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
     database.execute("INSERT OR IGNORE INTO kept_defaults VALUES (?, '')", (kind,))
@@ -530,19 +530,19 @@ def _mark_agents(database: "Database", kind: str) -> None:
         database.execute(sql, (kind,))
 
 
-def _add_columns(database: "Database", table: str, *definitions: str) -> None:
+def _add_columns(database: Database, table: str, *definitions: str) -> None:
     """Add the columns that `table` lacks, if it exists."""
     for definition in definitions:
         if (columns := _columns(database, table)) and definition.split()[0] not in columns:
             database.execute(f"ALTER TABLE {table} ADD COLUMN {definition}")
 
 
-def _columns(database: "Database", table: str) -> set[str]:
+def _columns(database: Database, table: str) -> set[str]:
     """Return the column names of `table`, or an empty set if it does not exist."""
     return {name for (name,) in database.rows("SELECT name FROM pragma_table_info(?)", (table,))}
 
 
-STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
+STEPS: Final[tuple[Callable[[Database], None], ...]] = (
     _search_apart,
     _mutual_attestations,
     _kept_bytes,
@@ -589,9 +589,7 @@ OLD_HOME_FORMAT_MAX: Final = STEPS.index(mark_old_home)  # the format of release
 READABLE: Final = 9
 
 
-def migrate(
-    database: "Database", found: int, back_up: Callable[[Path], None] | None
-) -> Path | None:
+def migrate(database: Database, found: int, back_up: Callable[[Path], None] | None) -> Path | None:
     """Migrate a database from format `found` to `FORMAT`, in the caller's transaction.
 
     Returns:
@@ -612,23 +610,23 @@ def migrate(
     return kept
 
 
-def is_old_home(database: "Database") -> bool:
+def is_old_home(database: Database) -> bool:
     """Return whether `akshi_mesh/upgrade/` has yet to upgrade the home of this database."""
     sql = "SELECT 1 FROM kept_defaults WHERE kind = ?"
     return database.has_table("kept_defaults") and bool(database.value(sql, (OLD_HOME,)))
 
 
-def kept_defaults(database: "Database") -> list[tuple[str, str]]:
+def kept_defaults(database: Database) -> list[tuple[str, str]]:
     """Return the kind and name of each mark that says who keeps an old default."""
     return database.rows("SELECT kind, name FROM kept_defaults")
 
 
-def clear_kept_defaults(database: "Database") -> None:
+def clear_kept_defaults(database: Database) -> None:
     """Delete all marks, after which the home no longer counts as old."""
     database.execute("DELETE FROM kept_defaults")
 
 
-def never_had_table(database: "Database", table: str) -> bool:
+def never_had_table(database: Database, table: str) -> bool:
     """Return whether it is certain that `table` never existed, and so was not lost."""
     sql = "SELECT 1 FROM store_tables WHERE name = ?"
     return database.has_table(REGISTRY_TABLE) and not database.value(sql, (table,))
@@ -660,7 +658,7 @@ def forget_older_copies(path: Path, kept: Path) -> None:
             other.unlink()
 
 
-def remember_tables(database: "Database") -> None:
+def remember_tables(database: Database) -> None:
     """Store the names of the current tables and columns. Call this in a transaction."""
     database.execute(_TABLES)
     rows = database.rows(_FOUND)
@@ -670,7 +668,7 @@ def remember_tables(database: "Database") -> None:
             database.execute("INSERT INTO store_tables VALUES (?, ?)", row)
 
 
-def check_tables(database: "Database") -> None:
+def check_tables(database: Database) -> None:
     """Check that all tables and columns recorded by `remember_tables` still exist.
 
     Raises:

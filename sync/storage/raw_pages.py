@@ -7,12 +7,12 @@ contain anything, and their checksums are ignored.
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import BinaryIO, Final, TypeAlias
+from typing import BinaryIO, Final
 
 from sync.storage.wal_file import PAGE_BYTES, committed_pages
 
-Value: TypeAlias = int | float | str | bytes | None
-RawRow: TypeAlias = tuple[int | None, list[Value]]  # the rowid, if the b-tree has them
+type Value = int | float | str | bytes | None
+type RawRow = tuple[int | None, list[Value]]  # the rowid, if the b-tree has them
 
 _USABLE_BYTES: Final = PAGE_BYTES - 8  # the rest is the checksum
 _FILE_HEADER_BYTES: Final = 100

@@ -8,7 +8,7 @@ number of rows, and the caller yields to the event loop between pages.
 import json
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final, Generic, Literal, TypeVar
+from typing import Final, Literal
 
 from identity.envelope import ID_BYTES
 from identity.keys import PUBLIC_KEY_BYTES
@@ -25,7 +25,6 @@ from sync.tasks.rows import (
     SentTask,
 )
 
-RecordT = TypeVar("RecordT", bound=Row)
 SentStage = Literal["unplaced", "open", "ended"]
 MS_MAX: Final = (1 << 63) - 1  # the largest time that SQLite can compare
 Place = tuple[int, int]  # pagination cursor: a task's last update time and row number
@@ -105,7 +104,7 @@ class ClientTasks:
 
 
 @dataclass(frozen=True, slots=True)
-class Page(Generic[RecordT]):
+class Page[RecordT: Row]:
     """A page of tasks, newest first. `below` is the next page's cursor, or 0 at the end."""
 
     tasks: list[RecordT]
@@ -262,7 +261,7 @@ def _next_number(database: SqlConnection, table: str) -> int:
     return (number or 0) + 1
 
 
-def _page(
+def _page[RecordT: Row](
     database: SqlConnection,
     table: str,
     sql: str,

@@ -533,9 +533,7 @@ class TaskReceiver:
         self._outbox.receipts.note(known.peer, envelope_id, disposition, now.mono_s, reason)
         return effects
 
-    def _answer_same_message(
-        self, same: ReceivedTask, offer: "_Offer", now: Moment
-    ) -> list[Effect]:
+    def _answer_same_message(self, same: ReceivedTask, offer: _Offer, now: Moment) -> list[Effect]:
         """Handle the incoming task `offer`, which reuses the message ID of the stored task `same`.
 
         It is refused if the content differs, deferred while `same` is unfinished, and otherwise
@@ -586,7 +584,7 @@ class TaskReceiver:
         return peer if peer == self._me else self._policy.sponsor_of(peer)
 
     def _refuse(
-        self, offer: "_Offer", disposition: Disposition, reason: str, now: Moment
+        self, offer: _Offer, disposition: Disposition, reason: str, now: Moment
     ) -> list[Effect]:
         """Permanently refuse the task envelope in `offer`.
 

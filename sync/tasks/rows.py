@@ -6,7 +6,7 @@ create.
 
 import json
 from collections.abc import Callable
-from typing import Any, Generic, NamedTuple, Self, TypeVar, get_type_hints
+from typing import Any, NamedTuple, Self, get_type_hints
 
 from identity.envelope import Kind
 from identity.trust import CapRight, DailySpend, Scope
@@ -229,10 +229,7 @@ class Queue(NamedTuple):
         return cls(peer, before + slash + name + quote)
 
 
-RecordT = TypeVar("RecordT", bound=Row)
-
-
-class RecordRows(Generic[RecordT]):
+class RecordRows[RecordT: Row]:
     """Convert database rows to named tuples whose fields match the column names."""
 
     def __init__(self, record: type[RecordT], **columns: str) -> None:

@@ -15,7 +15,7 @@ import json
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import Any, Generic
+from typing import Any
 
 from sync.clock import ClockStep
 from sync.sql import SqlConnection
@@ -31,7 +31,7 @@ from sync.tasks.rows import (
     Queue,
     ReceivedTask,
     RecordRows,
-    RecordT,
+    Row,
     SentTask,
 )
 from sync.tasks.states import DeliveryStatus, SenderPhase
@@ -49,7 +49,7 @@ SEARCHED_ROWS = 128  # rows scanned per acknowledgment for results to drop
 NEW_ROWS_MAX = 64  # cached rows per table; each is up to 60 KB
 
 
-class NewRows(Generic[RecordT]):
+class NewRows[RecordT: Row]:
     """A cache of a table's newest rows, most of which are reread within milliseconds.
 
     Call `drop` or `clear` before changing or deleting a row.

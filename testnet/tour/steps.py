@@ -5,7 +5,6 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from akshi_mesh.cli.output import progress
 from akshi_mesh.client import File
@@ -30,7 +29,6 @@ REPORTS = "reports"  # The journal that it consumes.
 ORDERS = "orders"  # The journal of records.
 PHOTO_BYTES = 500_000  # More than an entry can hold.
 Say = Callable[[LineKind, str], None]
-ResultT = TypeVar("ResultT")
 
 
 def run_tour(directory: Path, say: Say) -> None:
@@ -294,7 +292,7 @@ class Tour:
         return records[0]
 
 
-def _wait(check: Callable[[], ResultT | None], what: str) -> ResultT:
+def _wait[ResultT](check: Callable[[], ResultT | None], what: str) -> ResultT:
     with progress(f"   waiting for {what}"):
         return wait_for(check, what)
 

@@ -7,7 +7,7 @@ or event loop. A concurrent call stays in flight until the guest calls `task.nex
 import json
 from collections.abc import Coroutine, Sequence
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from akshi_mesh.features.agents.running.attempts import task_run
 from akshi_mesh.features.agents.running.call_log import ParkingAdapter
@@ -49,8 +49,6 @@ from testnet.world.guest import STARTED, WAIT_MS, guest, text_of
 if TYPE_CHECKING:
     from testnet.world.process import Process
 
-ResultT = TypeVar("ResultT")
-
 
 class NonblockingTaskAdapter(TaskAdapter):
     """Gives simulated agents access to their subtasks. Its `wait` polls instead of blocking."""
@@ -72,7 +70,7 @@ class SimulatedAttempt:
     Each `step` makes one call from the agent to the node, until `outcome` is set.
     """
 
-    def __init__(self, process: "Process", started: StartAttempt) -> None:
+    def __init__(self, process: Process, started: StartAttempt) -> None:
         self._process = process
         self.run = task_run(started, process.site.me)
         check_message(started.message)
@@ -358,7 +356,7 @@ class SimulatedAttempt:
         return cast(CallContext, context)
 
 
-def run_to_end(coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
+def run_to_end[ResultT](coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
     """Run a coroutine that never suspends, and return its result."""
     try:
         coroutine.send(None)

@@ -35,7 +35,7 @@ OFFLINE_PAUSE_S = 100.0  # The same between polls while the whole mesh waits for
 class SimulatedConsumer:
     """The writer, consumer and retention of `READINGS` in one run of a node."""
 
-    def __init__(self, process: "Process") -> None:
+    def __init__(self, process: Process) -> None:
         self._process = process
         self._site = process.site
         self._mesh = process.mesh

@@ -22,7 +22,7 @@ class SimulatedErasures:
         self._written: list[tuple[Site, int, EntryPlace]] = []
         self._erased: list[tuple[Site, int, EntryPlace]] = []
 
-    def act(self, process: "Process") -> None:
+    def act(self, process: Process) -> None:
         """Write a batch or erase an entry, and schedule the next action."""
         world = process.world
         if world.agenda.now_s >= world.plan.faults_s:

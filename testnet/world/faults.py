@@ -113,7 +113,7 @@ class Plan:
 class Faults:
     """Schedules a simulation's faults and workload, using only its seeded random generator."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._dice = world.dice
         self._is_over = False

@@ -27,7 +27,7 @@ class Job:
     """The script that a simulated agent runs for one task, with a unique label."""
 
     label: str
-    steps: tuple["GuestStep", ...]
+    steps: tuple[GuestStep, ...]
 
     def to_json(self) -> dict[str, Any]:
         return {"label": self.label, "steps": [step.to_json() for step in self.steps]}
@@ -36,7 +36,7 @@ class Job:
     def appends(self) -> int:
         return sum(step.verb == "append" for step in self.steps)
 
-    def jobs(self) -> list["Job"]:
+    def jobs(self) -> list[Job]:
         """Return this job and, recursively, all jobs that it sends to other agents."""
         found = [self]
         for step in self.steps:
@@ -132,7 +132,7 @@ def _gather(url: str) -> Generator[Call, str | Fault, str]:
     return f"{first} {second}"
 
 
-def _wait(sent: list[str]) -> Generator[Call, str | Fault, None]:
+def _wait(sent: list[str]) -> Generator[Call, str | Fault]:
     """Wait for all subtasks in `sent` to finish, replying to any questions that they ask."""
     while sent:
         answer = yield "a2a.wait", (json.dumps(sent), WAIT_MS)

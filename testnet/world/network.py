@@ -79,16 +79,16 @@ class Wire:
     `numbers` maps each node's index to its own ID for the link, while its end is open.
     """
 
-    dialler: "Process"
-    other: "Process"
+    dialler: Process
+    other: Process
     numbers: dict[int, int] = field(default_factory=dict)
     # Whether the responder has handled the connection, which it does only once.
     was_taken: bool = False
 
-    def far(self, process: "Process") -> "Process":
+    def far(self, process: Process) -> Process:
         return self.other if process is self.dialler else self.dialler
 
-    def number(self, process: "Process") -> int | None:
+    def number(self, process: Process) -> int | None:
         return self.numbers.get(process.site.index)
 
     @property
@@ -103,10 +103,10 @@ class Network:
     It uses the callback `on` to run each event in a simulated node process.
     """
 
-    agenda: "Agenda"
+    agenda: Agenda
     dice: random.Random
-    on: Callable[["Process", str, Callable[[], None]], None]
-    find: Callable[["Process", bytes], "Site"]
+    on: Callable[[Process, str, Callable[[], None]], None]
+    find: Callable[[Process, bytes], Site]
 
     def __post_init__(self) -> None:
         self.conditions: LinkConditions = CALM
@@ -117,7 +117,7 @@ class Network:
 
     # --- dialling -------------------------------------------------------------------------------
 
-    def dial(self, process: "Process", peer: bytes) -> None:
+    def dial(self, process: Process, peer: bytes) -> None:
         """Try to connect to `peer`, and report `LinkOpened` or `DialEnded` to the process."""
 
         def answer() -> None:
@@ -134,14 +134,14 @@ class Network:
 
         self._later(process, f"dialled {peer.hex()[:6]}", answer)
 
-    def _can_meet(self, first: "Process", other: "Process") -> bool:
+    def _can_meet(self, first: Process, other: Process) -> bool:
         return (
             self.map.reachable(first.site.index, other.site.index)
             and other.site.me in first.site.trusted
             and first.site.me in other.site.trusted
         )
 
-    def _open(self, wire: Wire, process: "Process") -> None:
+    def _open(self, wire: Wire, process: Process) -> None:
         if wire.number(process) is not None:
             return
         if process is wire.other:
@@ -160,7 +160,7 @@ class Network:
 
     # --- messages -------------------------------------------------------------------------------
 
-    def carry(self, process: "Process", wire: Wire, message_type: int, body: bytes) -> bool:
+    def carry(self, process: Process, wire: Wire, message_type: int, body: bytes) -> bool:
         """Send a message; return False if the queue is full, which is temporary."""
         if self.dice.random() < FULL and self.conditions is not CALM:
             peer = wire.far(process).site.me
@@ -181,7 +181,7 @@ class Network:
             )
         return True
 
-    def _arrive(self, wire: Wire, target: "Process", message_type: int, body: bytes) -> None:
+    def _arrive(self, wire: Wire, target: Process, message_type: int, body: bytes) -> None:
         sender = wire.far(target)
         if not self.map.reachable(sender.site.index, target.site.index):
             self.lost += 1
@@ -195,9 +195,7 @@ class Network:
 
         self.on(target, f"<- {sender.site.name} {describe(message_type, body)}", take)
 
-    def _arrive_late(
-        self, sender: "Site", receiver: "Site", message_type: int, body: bytes
-    ) -> None:
+    def _arrive_late(self, sender: Site, receiver: Site, message_type: int, body: bytes) -> None:
         """Deliver a stale duplicate of a message over whichever link exists now."""
         target = receiver.process
         if target is not None and sender.me in target.current:
@@ -206,7 +204,7 @@ class Network:
 
     # --- closing --------------------------------------------------------------------------------
 
-    def close(self, process: "Process", number: int) -> None:
+    def close(self, process: Process, number: int) -> None:
         """Close this process's end of a link. The peer notices after a delay or a timeout."""
         wire = process.live.pop(number, None)
         if wire is None:
@@ -217,13 +215,13 @@ class Network:
         else:
             self._hang_up(wire, process)
 
-    def _hang_up(self, wire: Wire, process: "Process") -> None:
+    def _hang_up(self, wire: Wire, process: Process) -> None:
         other = wire.far(process)
         heard = self.map.reachable(process.site.index, other.site.index)
         within_s = self.conditions.delay_max_s if heard else SILENT_S
         self.agenda.after(self.dice.uniform(0.0, within_s), lambda: self._end(wire, other))
 
-    def _end(self, wire: Wire, process: "Process") -> None:
+    def _end(self, wire: Wire, process: Process) -> None:
         number = wire.number(process)
         if number is not None:
             self.on(
@@ -232,7 +230,7 @@ class Network:
                 lambda: process.lost(number),
             )
 
-    def gone(self, process: "Process", *, silently: bool) -> None:
+    def gone(self, process: Process, *, silently: bool) -> None:
         """Close a dead process's links. If `silently` is set, peers take up to 30 s to notice."""
         for wire in list(process.live.values()):
             del wire.numbers[process.site.index]
@@ -263,7 +261,7 @@ class Network:
             for process in (wire.dialler, wire.other):
                 self._end(wire, process)
 
-    def _later(self, process: "Process", what: str, action: Callable[[], None]) -> None:
+    def _later(self, process: Process, what: str, action: Callable[[], None]) -> None:
         pause_s = self.dice.uniform(self.conditions.delay_min_s, self.conditions.delay_max_s)
         self.agenda.after(pause_s, lambda: self.on(process, what, action))
 

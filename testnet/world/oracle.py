@@ -47,7 +47,7 @@ class Work:
 class Oracle:
     """Observes a simulation, and raises `PromiseBroken` when an invariant is violated."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.works: dict[str, Work] = {}
         self.notes: dict[str, Site] = {}
@@ -88,7 +88,7 @@ class Oracle:
             ids.append(task_id)
         self.check(len(ids) == 1 or site.restores > 0, f"task {order.job.label} was created twice")
 
-    def changed(self, process: "Process", task_id: bytes) -> None:
+    def changed(self, process: Process, task_id: bytes) -> None:
         """Check that a task's receiver has really stored what it acknowledged to the sender."""
         found = stored.sent(process.site, task_id).get(task_id)
         if found is None or found.status is not DeliveryStatus.ACKNOWLEDGED:
@@ -111,7 +111,7 @@ class Oracle:
                         done[text] == 1, f"{what} completed, but did not write {text} exactly once"
                     )
 
-    def fault(self, process: "Process", label: str, fault: Fault, *, may_be_late: bool) -> None:
+    def fault(self, process: Process, label: str, fault: Fault, *, may_be_late: bool) -> None:
         """Check that the simulation's faults explain why an agent's call to the node failed.
 
         Simulated agents never make invalid calls. Set `may_be_late` if the call could be refused
@@ -130,7 +130,7 @@ class Oracle:
         self._world.trace.note(process.site.name, message)
         self.check(is_expected, message)
 
-    def fetched(self, process: "Process", request: FetchRequest) -> None:
+    def fetched(self, process: Process, request: FetchRequest) -> None:
         """Check that an agent's HTTP request is not sent twice without a valid cause.
 
         Valid causes are a restore from backup, a cloned node, or (for GET) a power loss.
@@ -146,7 +146,7 @@ class Oracle:
             f"{process.site.name} requested {url} {self.asked[url]} times",
         )
 
-    def settled(self, process: "Process", task_id: bytes, answers: list[str]) -> None:
+    def settled(self, process: Process, task_id: bytes, answers: list[str]) -> None:
         """Record a task's committed call results, and check that they match earlier attempts."""
         before = self._answers.get((process.site.name, task_id), ())
         for number, (earlier, now) in enumerate(zip(before, answers, strict=False)):
@@ -187,14 +187,14 @@ class Oracle:
         new_ids = max(len(set(message_ids.values())) - 1, 0)
         return min(new_ids, len(self.forgotten.intersection(message_ids)))
 
-    def misbehaved(self, process: "Process", peer: bytes, why: str, *, forged: bool) -> None:
+    def misbehaved(self, process: Process, peer: bytes, why: str, *, forged: bool) -> None:
         honest = not self._world.is_forked(peer) and not self._world.is_forked(process.site.me)
         self.check(
             not honest,
             f"{process.site.name} accused an honest peer of misbehavior: {why} ({forged=})",
         )
 
-    def fork_found(self, process: "Process", fork: ForkFound) -> None:
+    def fork_found(self, process: Process, fork: ForkFound) -> None:
         message = f"fork of {fork.author.hex()[:6]} in {fork.journal} at {fork.index}"
         self._world.trace.note(process.site.name, message)
         self.check(
@@ -227,7 +227,7 @@ class Oracle:
 
     # --- after every step -----------------------------------------------------------------------
 
-    def after_step(self, process: "Process") -> None:
+    def after_step(self, process: Process) -> None:
         site = process.site
         written = (process, site.disk.written)
         if self._balanced.get(site.name) != written:  # most steps write nothing

@@ -37,7 +37,7 @@ PAUSE_S = 0.4  # Maximum time between steps. It keeps a node below the daily lim
 class SimulatedRecords:
     """Acts as the users of all nodes, and checks the outcome."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.counts: Counter[str] = Counter()
         self._histories = [RecordOracle(world.oracle, f"order-{n}") for n in range(IN_USE)]
@@ -47,13 +47,13 @@ class SimulatedRecords:
         # Each patch's place or erased ID has its node's number of restores, which may undo it.
         self._confirmed: dict[EntryPlace | str, int] = {}
 
-    def begin(self, process: "Process") -> None:
+    def begin(self, process: Process) -> None:
         office = self._world.sites[0].me
         process.mesh.journals.patches.has_permission.fill(lambda _journal, node: node == office)
         self._unconfirmed.pop(process.site, None)
         self._step(process, self._use(process))
 
-    def _step(self, process: "Process", steps: Steps[None]) -> None:
+    def _step(self, process: Process, steps: Steps[None]) -> None:
         world = self._world
         site = process.site
         if world.agenda.now_s >= world.plan.faults_s:
@@ -66,7 +66,7 @@ class SimulatedRecords:
         again = partial(world.on, process, "", partial(self._step, process, steps))
         world.agenda.after(world.dice.uniform(0.0, PAUSE_S), again)
 
-    def _use(self, process: "Process") -> Steps[None]:
+    def _use(self, process: Process) -> Steps[None]:
         site = process.site
         while True:
             # The oldest of these has been erased, which a node may not know yet.
@@ -97,7 +97,7 @@ class SimulatedRecords:
         self.counts.update(reads=1, conflicts=len(record.conflicts()))
         return record
 
-    def _edit(self, process: "Process", history: RecordOracle, shown: MergedRecord) -> Steps[None]:
+    def _edit(self, process: Process, history: RecordOracle, shown: MergedRecord) -> Steps[None]:
         """Delete the record, or change one field, either alone or by posting a whole form."""
         site = process.site
         journals = process.mesh.journals
@@ -119,7 +119,7 @@ class SimulatedRecords:
             self._world.oracle.check(replaced <= read, f"{site.name} accepted a stale version")
         self._append(process, history, plan.patches[0], change if request.values else DELETE)
 
-    def _count(self, process: "Process", history: RecordOracle) -> Steps[None]:
+    def _count(self, process: Process, history: RecordOracle) -> Steps[None]:
         """Apply an operation to the counter or the set, or overwrite one of them."""
         dice = process.dice
         site = process.site
@@ -150,7 +150,7 @@ class SimulatedRecords:
         history.totals[name].wrote(order, verb, value, held, at_ms=at_ms, is_old=is_old)
         self.counts["stock-takes" if verb == "set" else "operations"] += 1
 
-    def _plan(self, process: "Process", request: ChangeRequest) -> Steps[PlannedWrite]:
+    def _plan(self, process: Process, request: ChangeRequest) -> Steps[PlannedWrite]:
         log = process.mesh.journals.store.own_log(ORDERS, process.site.me, process.epoch)
         index = RecordIndex(process.site.disk, ORDERS)
         (plan,) = yield from plan_writes(
@@ -159,7 +159,7 @@ class SimulatedRecords:
         return plan
 
     def _append(
-        self, process: "Process", history: RecordOracle, patch: Patch, intended: FieldValues
+        self, process: Process, history: RecordOracle, patch: Patch, intended: FieldValues
     ) -> EntryPlace:
         site = process.site
         journals = process.mesh.journals
@@ -176,7 +176,7 @@ class SimulatedRecords:
         self.counts["patches"] += 1
         return place
 
-    def _erase_record(self, process: "Process", history: RecordOracle, old: MergedRecord) -> None:
+    def _erase_record(self, process: Process, history: RecordOracle, old: MergedRecord) -> None:
         now = process.now()
         index = RecordIndex(process.site.disk, ORDERS)
         (patch,) = patches_for(index, history.id, old, ERASE, now_ms=now.wall_ms)

@@ -118,7 +118,7 @@ class Site:
     steps_to_crash: int | None = None  # steps until the process crashes
     crash_point: str = ""  # count only steps whose name contains this
     crash_kind: str = ""
-    process: "Process | None" = None
+    process: Process | None = None
     key: SigningKey = field(init=False)
     agent_keys: dict[str, SigningKey] = field(init=False)
     specs: dict[str, AgentSpec] = field(init=False)
@@ -152,7 +152,7 @@ class Site:
         yield self.me
         yield from (key.public_key for key in self.agent_keys.values())
 
-    def configure_agents(self, everybody: list["Site"]) -> None:
+    def configure_agents(self, everybody: list[Site]) -> None:
         """Configure this machine's simulated agents, and trust the other machines in `everybody`.
 
         Each agent may send tasks to the agent named "worker" on any machine.

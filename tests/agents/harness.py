@@ -52,12 +52,12 @@ class Host:
     calls: list[tuple[str, tuple[Argument, ...]]] = field(default_factory=list)
     failure: BaseException | None = None
 
-    def run(self, component: "Agent", *texts: str, sender: str = "did:key:zTest") -> list[str]:
+    def run(self, component: Agent, *texts: str, sender: str = "did:key:zTest") -> list[str]:
         """Send a message with these text parts, and return the text parts of the result."""
         parts = json.loads(self.run_task(component, task_json(*texts, sender=sender)))
         return [part["text"] for part in parts]
 
-    def run_task(self, component: "Agent", task: str) -> str:
+    def run_task(self, component: Agent, task: str) -> str:
         """Return the result of `run` for a raw task. Raises `AgentFailed` if it is an err."""
         store = Store(component.engine)
         store.set_fuel(self.fuel)
@@ -116,7 +116,7 @@ class Agent:
         self.component = Component(self.engine, path.read_bytes())
 
     @classmethod
-    def example(cls, name: str) -> "Agent":
+    def example(cls, name: str) -> Agent:
         return cls(EXAMPLES / f"{name}.wasm")
 
 

@@ -46,7 +46,7 @@ def test_zig_json_agrees_with_python_on_any_text(mirror: Agent, text: str) -> No
     try:
         value = json.loads(text, parse_constant=_refuse)
         json.dumps(value, ensure_ascii=False).encode()
-    except (ValueError, UnicodeEncodeError):
+    except ValueError, UnicodeEncodeError:
         with pytest.raises(AgentFailed, match="malformed"):
             mirrored(mirror, text)
     else:

@@ -1,7 +1,5 @@
 """A whole node connects the parts that other tests connect by hand."""
 
-import subprocess
-import sys
 from unittest.mock import Mock
 
 import pytest
@@ -67,19 +65,3 @@ async def test_new_messenger_is_advertised_to_its_agents_node(tmp_path, monkeypa
         node.notify.sinks_changed()
         node.hooks.notice_sinks.pop()
         assert told == [b"server"]
-
-
-def test_sysconfig_is_loaded_before_the_node_starts_a_thread():
-    script = """
-import os, sys
-from unittest.mock import Mock
-from akshi_mesh import node
-
-def report(**_):
-    os._exit(not any(name.startswith("_sysconfigdata") for name in sys.modules))
-
-node.ShutdownWatchdog = report  # the first thread
-node.run_node(Mock())
-sys.exit("the node started no watchdog")
-"""
-    assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0

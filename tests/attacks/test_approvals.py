@@ -45,7 +45,7 @@ class ApprovalSetup:
         """Simulate a restart: the store is kept, and in-memory call state is lost."""
         self.approvals = self.world.approvals()
 
-    def guest(self, agent: AgentSpec | None = None, run: TaskRun | None = None) -> "Guest":
+    def guest(self, agent: AgentSpec | None = None, run: TaskRun | None = None) -> Guest:
         host_context = self.node.host_context()
         host_context.ports = replace(host_context.ports, approvals=self.approvals)
         return Guest(
@@ -378,7 +378,7 @@ async def test_long_approval_request_is_shown_in_full_or_refused(setup: Approval
     assert setup.approvals.table.open() == []
 
 
-def give_secrets(guest: "Guest", secrets: SecretWorld) -> None:
+def give_secrets(guest: Guest, secrets: SecretWorld) -> None:
     """Make the values of `secrets` known to the guest's node."""
     host_context = guest._attempt.agent_context.host_context
     host_context.ports = guest._attempt._ports = replace(host_context.ports, secrets=secrets.broker)

@@ -265,7 +265,7 @@ def seen_of(pid: int) -> bytes:
     for name in ("cmdline", "environ"):
         try:
             found += Path(f"/proc/{pid}/{name}").read_bytes()
-        except (PermissionError, FileNotFoundError, ProcessLookupError):
+        except PermissionError, FileNotFoundError, ProcessLookupError:
             continue
     return found
 

@@ -34,7 +34,7 @@ class Disk:
     """The private disk. Its processes see it at `path`, and the test at `outside`."""
 
     path: Path
-    holder: "subprocess.Popen[str]"
+    holder: subprocess.Popen[str]
 
     @property
     def outside(self) -> Path:

@@ -45,7 +45,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
         node.kill()
 
 
-def stop(node: NodeProcess) -> "subprocess.CompletedProcess[str]":
+def stop(node: NodeProcess) -> subprocess.CompletedProcess[str]:
     return forks.run([*COMMAND, "stop", "--home", str(node.home.path)], timeout=LIMIT_S)
 
 

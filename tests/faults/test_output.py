@@ -93,7 +93,7 @@ BLOCKING = [reader_that_never_reads, terminal_that_is_stopped]
 
 @pytest.mark.parametrize("output", [*REFUSING, *BLOCKING], ids=lambda output: output.__name__)
 def test_node_runs_and_stops_when_its_output_is_blocked_or_broken(
-    tmp_path: Path, output: "type[contextlib.AbstractContextManager[int]]"
+    tmp_path: Path, output: type[contextlib.AbstractContextManager[int]]
 ) -> None:
     node = NodeProcess.create("n", tmp_path / "n", "")
     with output() as descriptor:

@@ -58,7 +58,7 @@ class Page:
     steps: tuple[File | Step, ...]
 
     @classmethod
-    def read(cls, path: Path) -> "Page":
+    def read(cls, path: Path) -> Page:
         text = path.read_text(encoding="utf-8")
         if path.stem in DEFAULT_ADDRESSES:
             text = text.replace(*DEFAULT_ADDRESSES[path.stem])

@@ -128,7 +128,7 @@ def test_load_refuses_other_formats(data: bytes) -> None:
 def test_read_pem_round_trips_or_raises_for_arbitrary_bytes(data: bytes) -> None:
     try:
         seed = read(data)
-    except (MalformedKey, PassphraseNeeded):
+    except MalformedKey, PassphraseNeeded:
         return
     assert keys.plain_pem(seed) == data
 

@@ -228,18 +228,6 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "the check only skips work that would find nothing",
     ),
-    ("sandbox/rules/multi_search.py", "_Automaton.__init__", "constant changed"): (
-        1,
-        "no byte maps to the extra column",
-    ),
-    ("sandbox/rules/multi_search.py", "_Automaton.matches", "constant changed"): (
-        1,
-        "state 1 acts like a byte before the data, and `endswith` rejects matches that need it",
-    ),
-    ("sandbox/rules/multi_search.py", "_Automaton.matches", "always true"): (
-        1,
-        "the check only skips work that would find nothing",
-    ),
     ("sandbox/rules/secrets.py", "Mask.cover", "never true"): (
         1,
         "the check only skips work that would find nothing",

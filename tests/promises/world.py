@@ -154,7 +154,7 @@ class Node:
         )
 
     def trust(
-        self, other: "Node", *rights: str, address: bool = True, caps: tuple[str, ...] = CAPS
+        self, other: Node, *rights: str, address: bool = True, caps: tuple[str, ...] = CAPS
     ) -> None:
         at = ["--address", other.address] if address else []
         allow = [word for right in rights for word in ("--allow", right)]
@@ -191,7 +191,7 @@ class Node:
         wait_until(lambda: bool(self.events(name, **facts)), f"{name} {facts} of {self.name}")
         return self.events(name, **facts)[-1]
 
-    def wait_linked(self, other: "Node") -> None:
+    def wait_linked(self, other: Node) -> None:
         """Wait until both ends have the link."""
         wait_until(
             lambda: self.is_linked(other.did) and other.is_linked(self.did),

@@ -35,10 +35,10 @@ def generated(file: str) -> str:
     for name in FILES[file]:
         twin = known[f"Async{name}"]
         by_hand = definitions(*with_mixins(known[name], known))
-        generic = "".join(ast.unparse(b) for b in twin.bases if isinstance(b, ast.Subscript))
+        generic = "".join(f"[{parameter.name}]" for parameter in twin.type_params)
         twins.append(f"from akshi_mesh.client.{homes[twin.name]} import {twin.name}")
-        classes.append(f"class Generated{name}Mixin({generic}):")
-        classes.append(f'    _twin: "{twin.name}{generic.removeprefix("Generic")}"')
+        classes.append(f"class Generated{name}Mixin{generic}:")
+        classes.append(f"    _twin: {twin.name}{generic}")
         for part in with_mixins(twin, known):
             statements += modules[homes[part.name]].body
             classes += [

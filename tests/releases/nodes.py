@@ -81,7 +81,6 @@ def installed(commit, *, under=None):
 def _install(commit, folder):
     files = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
     with tarfile.open(fileobj=io.BytesIO(files)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # 3.11.2 has none
         archive.extractall(folder)
     install = ("pip", "install", "--python", ".venv")
     for argv in (
@@ -116,7 +115,7 @@ def unpack_home(commit, home, archive_name="home.tar.xz", *, below="."):
     `below` is the home's path in an archive that also has other folders.
     """
     with tarfile.open(FIXTURES / commit / archive_name) as archive:
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # 3.11.2 has none
+        archive.extraction_filter = tarfile.tar_filter
         archive.extractall(home)
     data, file = _runtime_of(commit, home / below)
     if data and file.parent.exists():

@@ -36,7 +36,6 @@ def unpack(folder):
     """Write the release's pages and examples into `folder`, and apply the patches."""
     command = ["git", "archive", PREVIOUS, "README.md", "llms.txt", "docs", "examples"]
     with tarfile.open(fileobj=io.BytesIO(subprocess.check_output(command, cwd=ROOT))) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # 3.11.2 has none
         archive.extractall(folder)
     # In a folder of another repository, `git apply` would silently skip these paths.
     subprocess.run(["git", "init", "-q"], cwd=folder, check=True)

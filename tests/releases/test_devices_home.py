@@ -37,7 +37,7 @@ def relocate_recipe_agent(work, recorded_folder):
 def running(release, work):
     facts = json.loads((FIXTURES / release / devices_home.FACTS).read_text())
     with tarfile.open(FIXTURES / release / devices_home.ARCHIVE) as archive:
-        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # 3.11.2 has none
+        archive.extraction_filter = tarfile.tar_filter
         archive.extractall(work)
     belongings.write_folders(work)
     relocate_recipe_agent(work, facts["folder"])

@@ -57,7 +57,7 @@ def as_before(now, then):
     if isinstance(then, dict) and isinstance(now, dict):
         return {key: then[key] if key in WORDS else as_before(now[key], then[key]) for key in then}
     if isinstance(then, list) and isinstance(now, list) and len(now) == len(then):
-        return list(map(as_before, now, then))
+        return list(map(as_before, now, then, strict=False))
     return now
 
 

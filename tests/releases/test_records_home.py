@@ -23,7 +23,7 @@ def has_all_of(now, then):
     if isinstance(then, dict) and isinstance(now, dict):
         return all(key in now and has_all_of(now[key], then[key]) for key in then)
     if isinstance(then, list) and isinstance(now, list):
-        return len(now) == len(then) and all(map(has_all_of, now, then))
+        return len(now) == len(then) and all(map(has_all_of, now, then, strict=False))
     return now == then
 
 

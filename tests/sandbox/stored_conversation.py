@@ -54,7 +54,7 @@ class StoredConversation:
         )
         try:
             answer = assistant.run(self.akshi.Task(self._task.id.hex(), "ann", parts))
-        except (Killed, self.akshi.Fault):
+        except Killed, self.akshi.Fault:
             answer = None
         self._end(parts, answer)
         return answer

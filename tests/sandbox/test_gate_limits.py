@@ -60,8 +60,6 @@ ALLOWED = Audit(AuditEvent.ALLOWED, PROMPT)
     ],
     ids=["too many records", "no audit log", "no money"],
 )
-# After a subgenerator has caught an exception, Python 3.11 hides the next branch from coverage.py.
-# So the first target is also made to fail by returning a fault.
 @pytest.mark.parametrize("failure", [AWAY, AWAY.fault], ids=["raised", "answered"])
 def test_fallback_target_is_not_called_without_audit_record_and_reservation(steps, failure):
     heard = answer(

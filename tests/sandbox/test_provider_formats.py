@@ -41,7 +41,7 @@ def test_provider_parsers_raise_only_expected_errors_for_arbitrary_values(event,
     for read in (PartialAnswer().feed, PartialAnswer.of_whole):
         try:
             read(event)
-        except (RequestFailed, ProviderRefused):
+        except RequestFailed, ProviderRefused:
             continue
     try:
         assert bodies.checked(BODY | event, ROUTE, is_responses=False)["model"] == ROUTE.model

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, fields, make_dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import IntEnum
-from typing import Annotated, Any, Final, Generic, Literal, TypeVar, Union
+from typing import Annotated, Any, Final, Literal, TypeVar, Union
 from uuid import UUID
 
 import pytest
@@ -44,24 +44,24 @@ Insured = record("Insured", to=str, value=float)
 
 
 @dataclass
-class Box(Generic[T]):
+class Box[T]:
     item: T
-    rest: "Box[T] | None" = None
+    rest: Box[T] | None = None
 
 
 @dataclass
-class Dated(Box[date], Generic[T]):
+class Dated[T](Box[date]):
     notes: list[T] = field(default_factory=list)
 
 
 @dataclass
 class Negated:
-    term: "Negated | Scaled | int"
+    term: Negated | Scaled | int
 
 
 @dataclass
 class Scaled:
-    term: "Negated | Scaled | int"
+    term: Negated | Scaled | int
     factor: int
 
 
@@ -469,7 +469,7 @@ def test_generated_value_arrives_equal_or_is_refused_or_warned_about(agent):
             for way, deliver in deliveries(agent, kind, value, upgraded(value, gained)).items():
                 try:
                     verdict = "equal" if repr(deliver()) == repr(value) else "changed"
-                except (Refused, Mismatch):
+                except Refused, Mismatch:
                     verdict = "refused"
                 may_refuse = way in ("floats", "newer caller")
                 is_right = verdict == "equal" or (verdict == "refused" and may_refuse)

@@ -28,7 +28,7 @@ class S3User:
     @classmethod
     def create(
         cls, node: world.Node, folder: Path, requirements: str, source: str = "s3_agent.py"
-    ) -> "S3User":
+    ) -> S3User:
         project = folder / "quoter"
         project.mkdir()
         shutil.copy(Path(__file__).with_name(source), project / "agent.py")

@@ -135,7 +135,7 @@ def main() -> int:
     try:
         with ended_by_signals():
             _soak(folder, record, options.seed, 60 * options.minutes)
-    except (Exception, KeyboardInterrupt):
+    except Exception, KeyboardInterrupt:
         record.problems.append(traceback.format_exc())
     _print_counts(record)
     for problem in record.problems:

@@ -145,9 +145,7 @@ class Node:
         self.perform(effects)
         assert self.tasks.deadline > now.mono_s, "wake() must move the deadline on"
 
-    def submit(
-        self, to: "Node", text: str = "hello", agent: str = "echo", **order: object
-    ) -> bytes:
+    def submit(self, to: Node, text: str = "hello", agent: str = "echo", **order: object) -> bytes:
         wanted = NewTask(to.me, agent, text_parts(text), **order)  # type: ignore[arg-type]
         with self.db.transaction():
             task_id, effects = self.tasks.submit(wanted, self.clock.now)
@@ -188,7 +186,7 @@ class Node:
                 case Changed(task_id):
                     self.changed.append(task_id)
 
-    def receive(self, peer: "Node", data: bytes) -> None:
+    def receive(self, peer: Node, data: bytes) -> None:
         now = self.clock.now
         try:
             envelope = open_envelope(

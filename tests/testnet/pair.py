@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Self, TypeVar
+from typing import Self
 
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.shapes import TaskCounts
@@ -21,7 +21,6 @@ from tests.forks import ForkedNode
 POLL_S = 0.02
 GONE_S = 60.0  # the kernel ends an orphan within milliseconds; a busy machine takes longer
 LINKED_S = 120.0
-FoundT = TypeVar("FoundT")
 
 
 @dataclass(slots=True)
@@ -130,7 +129,7 @@ def is_linked(node: NodeProcess) -> bool:
     return any(peer["state"] == "linked" for peer in node.client.call(node_api.peers))
 
 
-def wait_until(claim: Callable[[], FoundT], limit_s: float, what: str) -> FoundT:
+def wait_until[FoundT](claim: Callable[[], FoundT], limit_s: float, what: str) -> FoundT:
     """Return the first result of `claim` that is true; fail if that takes longer than `limit_s`."""
     until = time.monotonic() + limit_s
     while not (found := claim()):
@@ -183,5 +182,5 @@ def _stat(pid: int) -> list[str] | None:
     """/proc/PID/stat from its third field on (state, parent, …); None if the process is gone."""
     try:
         return Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return None

@@ -85,7 +85,7 @@ class Stored:
     notes: set[str]
 
     @classmethod
-    def of(cls, site: Site) -> "Stored":
+    def of(cls, site: Site) -> Stored:
         database = Database.read_only(str(site.node.home.database_path))
 
         def ids(table: str, condition: str) -> set[str]:

@@ -90,7 +90,7 @@ def test_start_that_times_out_names_the_limit(tmp_path, monkeypatch):
 
 
 @contextlib.contextmanager
-def _with_closed_output(node: NodeProcess) -> Iterator["subprocess.Popen[bytes]"]:
+def _with_closed_output(node: NodeProcess) -> Iterator[subprocess.Popen[bytes]]:
     read, write = os.pipe()
     os.close(read)
     options = ["--home", str(node.home.path), "--listen", "127.0.0.1:0"]

@@ -41,7 +41,7 @@ def folder(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 
 @contextmanager
-def up(*options: str, first: str = "") -> Iterator[tuple["subprocess.Popen[bytes]", list[str]]]:
+def up(*options: str, first: str = "") -> Iterator[tuple[subprocess.Popen[bytes], list[str]]]:
     """Start two nodes, and yield the process and the lines that describe them."""
     command = [sys.executable, "-c", first + WITH_FORKS, "testnet", "up", "2", *options]
     with Fork(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:

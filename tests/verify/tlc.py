@@ -42,7 +42,7 @@ class Instance:
     config: str
 
     @classmethod
-    def read(cls, name: str, constants: Mapping[str, str] | None = None) -> "Instance":
+    def read(cls, name: str, constants: Mapping[str, str] | None = None) -> Instance:
         """Return the model `name`; `constants` override its configuration."""
         config = (MODELS / f"{name}.cfg").read_text()
         for constant, value in (constants or {}).items():
@@ -57,7 +57,7 @@ class Instance:
     def constant(self, name: str) -> Any:
         return value_of(re.search(rf"(?m)^CONSTANT {name} = (.*)", self.config)[1])
 
-    def with_fault(self, right: str, wrong: str, *, claim: str) -> "Instance":
+    def with_fault(self, right: str, wrong: str, *, claim: str) -> Instance:
         """Return the model with `wrong` in place of `right`, and with `claim` as its only one."""
         assert self.module.count(right) == 1, f"{self.name}.tla must have {right!r} once"
         assert claim in self.claims
@@ -93,7 +93,7 @@ class Instance:
             )
         return ran.returncode, ran.stdout + ran.stderr
 
-    def graph(self) -> "Graph":
+    def graph(self) -> Graph:
         """Return all states and edges. TLC prints each edge with its action and its arguments."""
         head, actions, tail = re.split(r"(?m)(?<=^Next ==\n)((?:  .*\n)+)", self.module)
         printing = ""

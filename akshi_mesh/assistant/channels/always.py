@@ -24,7 +24,7 @@ async def always_choices(node: NodeContext, info: ApprovalInfo, channel: str) ->
         return []
     try:
         rule, *_ = await node.call(approvals.choices, f"{info['node']}/{info['id']}")
-    except (Denied, NotFound):  # no rule is available for this request
+    except Denied, NotFound:  # no rule is available for this request
         return []
     if not own_documents.is_rule(rule.scope):
         return []

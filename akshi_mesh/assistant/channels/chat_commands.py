@@ -126,7 +126,7 @@ class ChatCommands:
                 is_trusted=bool(row.is_trusted),
                 context_id=context_id,
             )
-        except (StoreError, AuditUnavailable):
+        except StoreError, AuditUnavailable:
             raise  # the message stays in the inbox, and is retried
         except (OperatorError, AkshiError) as failure:
             return with_hint(f"/{name} failed: {failure}", failure_hint or failure.hint)
@@ -139,6 +139,6 @@ class ChatCommands:
             try:
                 if not (await self.node.call(tasks.get, task.id))["final"]:
                     await self.node.call(tasks.cancel, task.id)
-            except (NotFound, UnknownTask):  # its conversation was deleted
+            except NotFound, UnknownTask:  # its conversation was deleted
                 continue
         return "Stopping." if open_tasks else "Nothing is running."

@@ -50,7 +50,7 @@ class ChatConfirmations:
             return []
         try:
             return await self._node.call(tasks.confirmations, task.id)
-        except (NotFound, UnknownTask):
+        except NotFound, UnknownTask:
             return []
 
     def add(self, task: ChatTask, confirmations: Sequence[Confirmation]) -> None:

@@ -98,7 +98,7 @@ class DeltaChatCore:
                             if caller := self._waiting.pop(response["id"], None):
                                 caller.send_nowait(response)
                 await share.settle()
-        except (ValueError, LookupError, TypeError, RecursionError):
+        except ValueError, LookupError, TypeError, RecursionError:
             return
         finally:
             self._has_ended = True

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 class ChannelManager:
     """Owns the running channels. It is also the `NoticeSink` for all of them."""
 
-    def __init__(self, node: NodeContext, service: "ChannelService", nursery: trio.Nursery) -> None:
+    def __init__(self, node: NodeContext, service: ChannelService, nursery: trio.Nursery) -> None:
         self.running: dict[str, RunningChannel] = {}
         self.setup = ChannelSetup(node, service, self)
         self._node = node

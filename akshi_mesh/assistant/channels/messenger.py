@@ -105,7 +105,7 @@ class ChatEvent:
     reply_to: int | None = None
     is_forwarded: bool = False
     author: str = ""
-    quoted: "ChatEvent | None" = None
+    quoted: ChatEvent | None = None
     references: tuple[ChatReference, ...] = ()
     location: str = ""
     is_typed: bool = True
@@ -134,7 +134,7 @@ class ChatEvent:
     def is_own_voice(self) -> bool:
         return self.is_voice and not self.is_forwarded
 
-    def merged_with(self, later: "ChatEvent") -> Self:
+    def merged_with(self, later: ChatEvent) -> Self:
         """Return one event with the content of both, which is no more trusted than either."""
         return replace(
             self,

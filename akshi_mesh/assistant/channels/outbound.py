@@ -77,7 +77,7 @@ class AnswerCollector:
         """Return a task, or None if it has been deleted."""
         try:
             info: TaskInfo = await self._node.call(tasks.get, task.id)
-        except (NotFound, UnknownTask):
+        except NotFound, UnknownTask:
             return None
         # A reason is shortened and put on one line, after which a secret might not be recognized.
         if why := info.get("why"):

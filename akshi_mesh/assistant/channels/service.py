@@ -33,11 +33,11 @@ TABLES: Final = SCHEMA
 class ChannelService:
     """The channels of a stopped node."""
 
-    def __init__(self, node: "NodeContext | StoppedNode") -> None:
+    def __init__(self, node: NodeContext | StoppedNode) -> None:
         self._node = node
         self._manager: ChannelManager | None = None
 
-    async def manager(self) -> "ChannelManager":
+    async def manager(self) -> ChannelManager:
         raise Unavailable("the node is not running", hint="akshi-node run --detach")
 
     async def add(
@@ -144,7 +144,7 @@ class ChannelService:
 class RunningChannelService(ChannelService):
     """The channels of a running node."""
 
-    _node: "NodeContext"
+    _node: NodeContext
     _nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -154,7 +154,7 @@ class RunningChannelService(ChannelService):
             task_status.started()
             await trio.sleep_forever()
 
-    async def manager(self) -> "ChannelManager":
+    async def manager(self) -> ChannelManager:
         if self._nursery is None:
             raise Unavailable("the node is starting")
         if self._manager is None:
@@ -181,7 +181,7 @@ def pairing_command(row: ChannelRow, agent: str) -> str:
     return f"akshi-node channels add {row.messenger} {options}"
 
 
-def build(node: "NodeContext") -> Channels:
+def build(node: NodeContext) -> Channels:
     """Create the channel service, and register its background task with `node`."""
     service = RunningChannelService(node)
     node.runs.append(service.run)
@@ -189,6 +189,6 @@ def build(node: "NodeContext") -> Channels:
     return service
 
 
-def build_offline(node: "StoppedNode") -> Channels:
+def build_offline(node: StoppedNode) -> Channels:
     """Create the channel service for a stopped node. It cannot add channels."""
     return ChannelService(node)

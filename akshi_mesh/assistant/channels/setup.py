@@ -32,8 +32,8 @@ class ChannelSetup:
     """The steps of `channels add`."""
 
     node: NodeContext
-    service: "ChannelService"
-    manager: "ChannelManager"
+    service: ChannelService
+    manager: ChannelManager
     _adding: trio.Lock = field(default_factory=trio.Lock)
     _restorable: ChannelRow | None = None  # the row that the current `add` puts back if it fails
 
@@ -83,7 +83,7 @@ class ChannelSetup:
         """Return whether `target` is a built-in assistant, and False if its node does not say."""
         try:
             return await self.node.call(chat.is_assistant, target)
-        except (OperatorError, AkshiError):  # `doctor` names the remedy once the node answers
+        except OperatorError, AkshiError:  # `doctor` names the remedy once the node answers
             return False
 
     async def _replace_channel(self, new: ChannelRow, credential: str) -> ChatPairing:

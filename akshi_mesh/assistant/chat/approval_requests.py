@@ -64,7 +64,7 @@ class ShownRequest:
         )
         return "" if result["ok"] else result["why"]
 
-    def others_of_step(self) -> list["ShownRequest"]:
+    def others_of_step(self) -> list[ShownRequest]:
         """Return the other open requests that one answer may approve along with this one."""
         if not approvals.may_share_answer(self.info, self.info):
             return []

@@ -129,8 +129,8 @@ def _latest(session: Session, target: str) -> tuple[str, str | None]:
 def _complete(
     session: Session,
     target: str,
-    keyboard: "Keyboard | None",
-    listings: Sequence["AgentListing"] | None = None,
+    keyboard: Keyboard | None,
+    listings: Sequence[AgentListing] | None = None,
 ) -> str:
     """Expand a partial `target` to an agent address. Return "" if the user cancels the choice.
 
@@ -165,7 +165,7 @@ def _print_agents(session: Session) -> None:
     output.hint(f"akshi-node chat {shlex.quote(agents[0].address)}" if agents else hint)
 
 
-def _why_no_agents(listings: Sequence["AgentListing"], *, otherwise: str) -> tuple[str, str]:
+def _why_no_agents(listings: Sequence[AgentListing], *, otherwise: str) -> tuple[str, str]:
     """Return a reason and a hint for an empty list. A node that is off may well have agents."""
     absent = [listing.node for listing in listings if listing.is_absent]
     if not absent:
@@ -174,13 +174,13 @@ def _why_no_agents(listings: Sequence["AgentListing"], *, otherwise: str) -> tup
     return why, f"turn on {absent[0]}, then: akshi-node peers ping {shlex.quote(absent[0])}"
 
 
-def _listings(session: Session, node: str | None) -> list["AgentListing"]:
+def _listings(session: Session, node: str | None) -> list[AgentListing]:
     from akshi_mesh.features.directory import operations as directory
 
     return session.call(directory.agents, node)
 
 
-def _agents_in(listings: Sequence["AgentListing"]) -> list["ListedAgent"]:
+def _agents_in(listings: Sequence[AgentListing]) -> list[ListedAgent]:
     """Return the agents that the owner may use, and warn about any incomplete listings."""
     for listing in listings:
         if listing.seen_ms:
@@ -190,7 +190,7 @@ def _agents_in(listings: Sequence["AgentListing"]) -> list["ListedAgent"]:
     return [agent for listing in listings for agent in listing.agents]
 
 
-def _usual(session: Session, agents: Sequence["ListedAgent"]) -> str:
+def _usual(session: Session, agents: Sequence[ListedAgent]) -> str:
     """Return the owner's assistant, or else the latest conversation's agent, if it is listed."""
     from akshi_mesh.features.node import operations as node
     from sandbox.builtin import ASSISTANT
@@ -204,7 +204,7 @@ def _usual(session: Session, agents: Sequence["ListedAgent"]) -> str:
     return next((address for address in candidates if address in listed), "")
 
 
-def _chosen(agents: Sequence["ListedAgent"], keyboard: "Keyboard", *, default: str) -> str:
+def _chosen(agents: Sequence[ListedAgent], keyboard: Keyboard, *, default: str) -> str:
     numbered = {str(number): listed for number, listed in enumerate(agents, start=1)}
     output.print_table(
         (key, listed.address, listed.description) for key, listed in numbered.items()

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.assistant.chat.clipboard import copy_from_answer
@@ -63,7 +63,6 @@ LISTED_MAX: Final = 20  # conversations per listing
 REMEMBERED_MAX: Final = 5  # conversations loaded into the input history
 REPEATED_MAX: Final = 10  # messages shown when resuming a conversation
 DIFF_LINES_MAX: Final = 200  # patch lines shown
-ResultT = TypeVar("ResultT")
 
 
 class TerminalChat:
@@ -73,7 +72,7 @@ class TerminalChat:
     """
 
     def __init__(
-        self, session: Session, target: str, keyboard: "Keyboard | None", *, save: Path | None
+        self, session: Session, target: str, keyboard: Keyboard | None, *, save: Path | None
     ) -> None:
         self._session = session
         self._target = target
@@ -143,7 +142,7 @@ class TerminalChat:
             if failure.hint:
                 output.hint(failure.hint)
 
-    def _read_input(self, keyboard: "Keyboard") -> None:
+    def _read_input(self, keyboard: Keyboard) -> None:
         is_asked = self._turn is not None and self._turn.task["question"]
         text = keyboard.message("reply> " if is_asked else "you> ", poll=self._poll_posts)
         self._posts.mark_seen()

@@ -46,7 +46,7 @@ class EditorWire:
     def _call_in(self, line: bytes) -> Json | None:
         try:
             message = json.loads(line)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             self.refuse(None, PARSE_ERROR, "the line is not JSON")
             return None
         match message:

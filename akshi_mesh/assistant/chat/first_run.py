@@ -39,20 +39,20 @@ _CHATS_ARE_KEPT: Final = (
 )
 
 
-def prepare(session: Session) -> "list[AgentListing]":
+def prepare(session: Session) -> list[AgentListing]:
     """Offer each missing step, and return the listings of the agents to choose from.
 
     A declined step leaves the node as it is, and the caller then reports what is missing.
     """
     try:
         return _prepare(session)
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         print(file=sys.stderr)  # end the prompt's line
         output.hint("to continue from here: akshi-node chat")
         raise
 
 
-def _prepare(session: Session) -> "list[AgentListing]":
+def _prepare(session: Session) -> list[AgentListing]:
     is_new = not init.has_node(session.home)
     was_stopped = not session.home.is_held()
     if was_stopped:
@@ -91,7 +91,7 @@ def _create_assistant(session: Session, *, is_node_unused: bool) -> None:
     offer_boot(session)
 
 
-def _listings(session: Session, *, wait_s: float) -> "list[AgentListing]":
+def _listings(session: Session, *, wait_s: float) -> list[AgentListing]:
     """List all agents, this node's first. Without any, wait up to `wait_s` for absent peers."""
     from akshi_mesh.features.directory import operations as directory
 
@@ -105,7 +105,7 @@ def _listings(session: Session, *, wait_s: float) -> "list[AgentListing]":
         time.sleep(POLL_S)
 
 
-def _wants_assistant(listings: "list[AgentListing]") -> bool:
+def _wants_assistant(listings: list[AgentListing]) -> bool:
     """Ask whether to add an assistant. Enter declines if an unreachable peer may have one."""
     unreachable = next((listing for listing in listings if listing.why), None)
     if unreachable is None:

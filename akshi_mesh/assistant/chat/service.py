@@ -89,7 +89,7 @@ class _ShownReport(NamedTuple):
 class ChatService:
     """Answers the commands of this node's chats, and those of the owner's other devices."""
 
-    node: "NodeContext"
+    node: NodeContext
 
     def __post_init__(self) -> None:
         self.unshown = unshown.UnshownChanges(self.node)
@@ -177,7 +177,7 @@ class ChatService:
                 response = await self._exchange(peer, request)
         except StreamRefused as refusal:
             raise PeerSilent(f"could not ask {device}: {refusal}") from None
-        except (StreamReset, trio.TooSlowError):
+        except StreamReset, trio.TooSlowError:
             doubt = "; it may still have made the change" if may_change else ""
             raise PeerSilent(f"{device} did not answer{doubt}") from None
         match response:
@@ -199,7 +199,7 @@ class ChatService:
                     return None
         try:
             return json.loads(data)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return None
 
     def check(self, stream: LinkStream) -> None:
@@ -220,7 +220,7 @@ class ChatService:
         await stream.send_all(json.dumps({**asdict(reply), "is_error": is_error}).encode())
 
 
-def build(node: "NodeContext") -> Chats:
+def build(node: NodeContext) -> Chats:
     """Create the chat service, and accept the commands of the owner's other devices."""
     service = ChatService(node)
     node.links.streams.serve(SERVICE, handle=service.serve, check=service.check)

@@ -46,7 +46,7 @@ class ChatTurn:
     def __init__(
         self,
         session: Session,
-        keyboard: "Keyboard | None",
+        keyboard: Keyboard | None,
         task: TaskInfo,
         confirmations: ConfirmationPrinter,
     ) -> None:
@@ -235,7 +235,7 @@ class ChatTurn:
                 diagnostics.error(str(refusal))
         output.note(f"{info['id']} is no longer pending")
 
-    def _answer(self, request: ShownRequest, typed: str, keyboard: "Keyboard") -> bool:
+    def _answer(self, request: ShownRequest, typed: str, keyboard: Keyboard) -> bool:
         """Answer an approval request with the user's input: "yes", "always" or "no [REASON]".
 
         Return False if no answer was accepted, so that the user must be asked again.

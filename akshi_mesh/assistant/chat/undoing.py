@@ -31,7 +31,7 @@ class TurnUndo(NamedTuple):
     restored: list[tuple[str, str]]  # a note's path, and a line that it has again
 
 
-async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> TurnUndo:
+async def undo_turn(node: NodeContext, agent: str, task_id: bytes) -> TurnUndo:
     """Revert what is left of a task's changes. Raises PortRefused if that may work later."""
     log = notes_of(node).turns.log
     changes: list[TurnChange] = []  # newest first
@@ -68,7 +68,7 @@ async def undo_turn(node: "NodeContext", agent: str, task_id: bytes) -> TurnUndo
     return TurnUndo(undone, remaining, _restored_lines(reverted))
 
 
-def _revert_in_database(node: "NodeContext", agent: str, change: TurnChange) -> None:
+def _revert_in_database(node: NodeContext, agent: str, change: TurnChange) -> None:
     if change.other == IRREVERSIBLE:
         raise MalformedInput("this cannot be undone, so ask the agent to change it back")
     if change.other is not None:
@@ -77,7 +77,7 @@ def _revert_in_database(node: "NodeContext", agent: str, change: TurnChange) -> 
         reminders_of(node).undo.revert(change.schedule)
 
 
-def _restored_lines(writes: Iterable["RecordedChange"]) -> list[tuple[str, str]]:
+def _restored_lines(writes: Iterable[RecordedChange]) -> list[tuple[str, str]]:
     """Return the lines that `writes` removed, except for those that they had also added."""
     counts: Counter[tuple[str, str]] = Counter()
     for write in writes:
@@ -88,7 +88,7 @@ def _restored_lines(writes: Iterable["RecordedChange"]) -> list[tuple[str, str]]
 
 
 async def finish_interrupted(
-    node: "NodeContext", *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    node: NodeContext, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Revert the remaining notes of the turns whose undo a crash interrupted.
 

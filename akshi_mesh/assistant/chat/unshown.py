@@ -34,7 +34,7 @@ WAIT_S: Final = CONFIRM_S + 30.0  # leaves a chat time to deliver the confirmati
 class UnshownChanges:
     """The confirmations of this node's attended tasks that no chat has reported as shown."""
 
-    node: "NodeContext"
+    node: NodeContext
     _added: Signal = field(default_factory=Signal)
     # When to post each confirmation, by task ID and number. A restart resets these deadlines.
     _due_s: dict[tuple[bytes, int], float] = field(default_factory=dict)

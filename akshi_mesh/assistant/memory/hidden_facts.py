@@ -26,9 +26,9 @@ _NOTIFIED: Final = "hidden-facts"
 class HiddenFactsNotice:
     """Reports private facts in the owner's first chat without them."""
 
-    node: "NodeContext"
-    store: "AssistantStore"
-    owner: "OwnerMemory"
+    node: NodeContext
+    store: AssistantStore
+    owner: OwnerMemory
 
     def before_prompt(self, task: TaskRun) -> None:
         """Tell the owner in the first chat whose prompt has only the ordinary facts.

@@ -51,7 +51,7 @@ class OwnerMemory:
     """
 
     me: str
-    trust: "TrustedNodes"
+    trust: TrustedNodes
     is_shared: Callable[[str], bool]
     is_owner: Callable[[TaskRun], bool]
     role_of: Callable[[bytes], str]

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 class RecallService:
     """Searches the owner's conversations. Implements `RecallPort`."""
 
-    def __init__(self, node: "NodeContext") -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self.indexer = BackgroundIndexer(
             node.home.cache_path / FILE_NAME, node.database, self._shelves

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 import trio
 
@@ -21,7 +21,6 @@ from sync.errors import DatabaseDamaged
 from sync.search import forget_index
 from sync.storage.database import Database
 
-ResultT = TypeVar("ResultT")
 DELAY_S: Final = 1.0  # indexing waits until the turn's answer has been delivered
 RETRY_S: Final = 10.0
 SLICE_S: Final = 0.25  # how long indexing runs before a search gets its turn
@@ -79,7 +78,9 @@ class BackgroundIndexer:
         with contained("recall.behind"):
             await self.catch_up()
 
-    async def read(self, query: Callable[[ConversationIndex, Database], ResultT]) -> ResultT:
+    async def read[ResultT](
+        self, query: Callable[[ConversationIndex, Database], ResultT]
+    ) -> ResultT:
         """Call `query` with the index and node.db, in a thread. Raises IndexDiscarded."""
         async with self._lock:
             return await self._in_thread(query)
@@ -119,7 +120,9 @@ class BackgroundIndexer:
             index.update(source, self._backlog.pop(), self._shelves)
         index.checkpoint()
 
-    async def _in_thread(self, work: Callable[[ConversationIndex, Database], ResultT]) -> ResultT:
+    async def _in_thread[ResultT](
+        self, work: Callable[[ConversationIndex, Database], ResultT]
+    ) -> ResultT:
         def run() -> ResultT:
             self._index = self._index or ConversationIndex(self._path)
             with closing(self._database.reader()) as source:

@@ -73,7 +73,7 @@ class RecallQuery:
     now_ms: int
 
     @classmethod
-    def parse(cls, text: str, zone: tzinfo | None, now_ms: int) -> "RecallQuery":
+    def parse(cls, text: str, zone: tzinfo | None, now_ms: int) -> RecallQuery:
         return cls(text, [word for word in words_to_find(text) if not word.is_small], zone, now_ms)
 
     def select_facts(self, facts: Sequence[str]) -> list[str]:

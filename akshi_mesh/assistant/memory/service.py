@@ -128,7 +128,7 @@ class MemoryService:
     name_of: Callable[[bytes], str]
     agents: Callable[[], Collection[str]]
     on_purge: Callable[[], None] = lambda: None
-    adder: "FactAdder | None" = None
+    adder: FactAdder | None = None
 
     def __post_init__(self) -> None:
         self.copies = RecordedCopies(self.database)
@@ -208,7 +208,7 @@ class MemoryService:
         return self.name_of(Did.parse(did).public_key) + slash + name
 
 
-def _erase_recordings(node: "NodeContext", copies: RecordedCopies) -> None:
+def _erase_recordings(node: NodeContext, copies: RecordedCopies) -> None:
     def journal_erased(journal: str) -> None:
         readers = {name for name, spec in node.agents.items() if spec.may_read_journal(journal)}
         for agent in readers | {journal}:  # the journal's own agent may have been removed
@@ -221,7 +221,7 @@ def _erase_recordings(node: "NodeContext", copies: RecordedCopies) -> None:
         node.erasure.finish_soon()
 
 
-def _inherit_facts(node: "NodeContext", device: RemovedDevice) -> None:
+def _inherit_facts(node: NodeContext, device: RemovedDevice) -> None:
     """Pass a retired device's facts in each shared memory to this node's user, and hide none."""
     shared = [name for name, spec in node.agents.items() if spec.shared_memory]
     if device.is_lost or device.key not in node.trust.former_devices():
@@ -244,7 +244,7 @@ def _inherit_facts(node: "NodeContext", device: RemovedDevice) -> None:
             node.database.execute(sql, values[:2])
 
 
-def _facts_by(node: "NodeContext", key: bytes) -> Iterator[DeviceChange]:
+def _facts_by(node: NodeContext, key: bytes) -> Iterator[DeviceChange]:
     """List the facts that a device has caused, by any path."""
     # The facts of release 0.6 and earlier have no causes.
     sql = """SELECT id, agent, text, instr(causes, ?1) FROM memory_facts
@@ -257,7 +257,7 @@ def _facts_by(node: "NodeContext", key: bytes) -> Iterator[DeviceChange]:
         yield DeviceChange(what, f"akshi-node memory remove {fact_id}")
 
 
-def build(node: "NodeContext") -> FactKeeper:
+def build(node: NodeContext) -> FactKeeper:
     from akshi_mesh.assistant.memory.adding import FactAdder
     from akshi_mesh.assistant.memory.hidden_facts import HiddenFactsNotice
     from akshi_mesh.assistant.memory.offers import OfferStore
@@ -322,7 +322,7 @@ def build(node: "NodeContext") -> FactKeeper:
     return service
 
 
-def build_offline(node: "StoppedNode") -> FactKeeper:
+def build_offline(node: StoppedNode) -> FactKeeper:
     def delete_index() -> None:
         from akshi_mesh.assistant.memory.recall_index import FILE_NAME
         from sync.search import forget_index

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 SUGGESTED_BUDGET: Final = "2.00"  # a day, in the model's currency
 
 
-def model_of(session: Session, name: str | None = None) -> "RouteInfo | None":
+def model_of(session: Session, name: str | None = None) -> RouteInfo | None:
     """Look up the model `name`, or the default model if no name is given."""
     from akshi_mesh.features.inference import operations as inference
 
@@ -24,7 +24,7 @@ def model_of(session: Session, name: str | None = None) -> "RouteInfo | None":
     return None
 
 
-def ask_budget(route: "RouteInfo | None", *, who: str = "the assistant") -> str | None:
+def ask_budget(route: RouteInfo | None, *, who: str = "the assistant") -> str | None:
     """Ask how much the agent `who` may spend a day on the model `route`.
 
     Return None if the model is free or missing, or if the user declines, as Enter does.

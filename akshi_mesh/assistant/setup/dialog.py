@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 
@@ -25,7 +25,6 @@ from sandbox.errors import MalformedInput
 from sandbox.rules.time_zone import LOCAL, zone_named, zone_of_place
 
 LISTED_MAX: Final = 20  # agents in the question
-AnswerT = TypeVar("AnswerT")
 
 
 def grant(session: Session, name: str, rights: Sequence[str]) -> None:
@@ -57,7 +56,7 @@ def offer_tools(session: Session, name: str, *, has_labels: bool) -> None:
         output.hint(f"to add a folder: akshi-node agents allow {shlex.quote(name)} filesystem:DIR")
 
 
-def until_valid(ask: Callable[[], AnswerT]) -> AnswerT:
+def until_valid[AnswerT](ask: Callable[[], AnswerT]) -> AnswerT:
     """Call `ask` until it returns, printing each error."""
     while True:
         try:

@@ -107,7 +107,7 @@ def _ollama_url() -> str | None:
     try:
         url = ollama.host_url(os.environ.get("OLLAMA_HOST", ""))
         is_local = is_loopback(Url.parse(url))
-    except (ValueError, MalformedInput):
+    except ValueError, MalformedInput:
         output.note("Ollama was left out: OLLAMA_HOST is not a valid address")
         return None
     question = f"Use the Ollama at {url} (OLLAMA_HOST)? That machine can read your conversations"

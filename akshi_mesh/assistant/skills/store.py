@@ -26,7 +26,7 @@ class SkillStore:
     # Every prompt lists the descriptions, and the content behind a hash never changes.
     _descriptions: dict[str, str] = field(default_factory=dict, init=False)
 
-    def add(self, skill: "SkillFolder") -> SkillPin:
+    def add(self, skill: SkillFolder) -> SkillPin:
         """Store the text files of `skill`, and return its pin. Raises OSError."""
         stored = {"format": FORMAT, "description": skill.description, "files": skill.texts}
         data = json.dumps(stored, ensure_ascii=False, sort_keys=True).encode()

@@ -273,6 +273,7 @@ def requirement_line(library: WantedLibrary, needs: Requirements) -> str:
 def _targets(python: SpecifierSet) -> Iterator[tuple[SpecifierSet, list[str]]]:
     """Yield the Pythons and platform markers to lock for, from all of them down to this node's."""
     linux = ["sys_platform == 'linux'"]
+    # A lock travels with its agent, and a peer of the previous release may run on Python 3.11.
     yield python & ">=3.11", []
     for minor in range(11, sys.version_info.minor + 1):
         yield python & f">=3.{minor}", linux

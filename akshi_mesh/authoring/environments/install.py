@@ -17,7 +17,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from http import HTTPStatus
-from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
 from typing import Final
 
@@ -87,9 +86,7 @@ _AVAILABLE: Final = re.compile(r"\(from versions: (\d[^()]{0,20000})\)")
 
 def environment_key(lock: Lock) -> str:
     """Return a folder name that depends on the lock, the platform and the base interpreter."""
-    # This is `SOABI`, so a patch release of Python keeps its environments. In Python 3.11,
-    # `sysconfig` returns None for that variable while another thread is loading its table.
-    abi = EXTENSION_SUFFIXES[0].split(".")[1]
+    abi = sysconfig.get_config_var("SOABI")  # so a patch release of Python keeps its environments
     facts = (lock.digest, sysconfig.get_platform(), abi, str(base_interpreter()))
     return hashlib.sha256(repr(facts).encode()).hexdigest()[:32]
 

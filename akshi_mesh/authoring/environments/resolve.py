@@ -153,7 +153,7 @@ def unchecked_tier_2_lock(source: Path) -> tuple[Lock, LockInputs] | None:
         lock = read_lock(source)
         with without_index_check():
             inputs = LockInputs.read(source)
-    except (UsageError, InvalidAgent, OSError, ValueError):  # `update_lock` reports these
+    except UsageError, InvalidAgent, OSError, ValueError:  # `update_lock` reports these
         return None
     is_unchecked = inputs.match(lock) and inputs.needs.sources and not inputs.has_used_sources(lock)
     return (lock, inputs) if is_unchecked else None

@@ -102,7 +102,7 @@ class CodeStore:
                     _copy_checked(path, self._kept / digest, digest)
             try:
                 self._read(version.cid)
-            except (FileNotFoundError, InvalidAgent):
+            except FileNotFoundError, InvalidAgent:
                 replace_file(self._manifest(version.cid), version.encode())
             code = self.kept(version.cid)
             for name in version.files:  # in a copy from 0.10, no file is executable

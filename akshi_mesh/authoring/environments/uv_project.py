@@ -59,7 +59,7 @@ class OverrideScope:
     version: str
 
     @classmethod
-    def parse(cls, package: Table) -> "OverrideScope":
+    def parse(cls, package: Table) -> OverrideScope:
         """Raises a built-in exception if the table is malformed."""
         version = str(Version(package["version"])) if "version" in package else ""
         return cls(canonicalize_name(package["name"], validate=True), version)
@@ -82,13 +82,13 @@ class UvSettings:
     ignored: set[str] = field(default_factory=set)
 
     @classmethod
-    def parse(cls, values: Table) -> "UvSettings":
+    def parse(cls, values: Table) -> UvSettings:
         """Read a `[tool.uv]` table. A value that cannot be applied counts as ignored."""
         found = cls()
         for key, value in values.items():
             try:
                 found._add(key, value)
-            except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+            except ValueError, LookupError, TypeError, AttributeError, RecursionError:
                 found.ignored.add(key)
         return found
 
@@ -153,7 +153,7 @@ class UvProject:
     has_dev_group: bool = False
 
     @classmethod
-    def read(cls, main: Path, needs: Requirements) -> "UvProject":
+    def read(cls, main: Path, needs: Requirements) -> UvProject:
         """Raises UsageError if uv's lock is malformed, and what `read_file` does."""
         folder = main.parent
         if needs.file == main.name:

@@ -107,7 +107,7 @@ class BatchRunner:
         self._explained_s = time.monotonic()
         self._counted_s = -math.inf
 
-    async def run(self) -> AsyncGenerator[MapResult, None]:
+    async def run(self) -> AsyncGenerator[MapResult]:
         """Run the batch, and yield all results in order, including those of earlier runs."""
         state = None
         try:

@@ -30,7 +30,7 @@ class FileAttachment(NamedTuple):
     blob: BlobRef
 
     @classmethod
-    def read(cls, path: Path) -> "FileAttachment":
+    def read(cls, path: Path) -> FileAttachment:
         """Hash a file. Raises UsageError or OSError if it cannot be attached."""
         size_bytes = checked_size(path)
         if not path.is_file():  # a pipe could not be read again for the upload

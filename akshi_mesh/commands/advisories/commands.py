@@ -200,7 +200,7 @@ def _suggest_restart(session: Session) -> None:
         output.hint("akshi-node restart")
 
 
-def _feature_users(session: Session, *, shipped: bool) -> "FeatureUsers":
+def _feature_users(session: Session, *, shipped: bool) -> FeatureUsers:
     from akshi_mesh.process.advisories import feature_users
 
     if shipped:
@@ -212,7 +212,7 @@ def _feature_users(session: Session, *, shipped: bool) -> "FeatureUsers":
         return {}
 
 
-def _catalog(session: Session, *, shipped: bool) -> "Catalog":
+def _catalog(session: Session, *, shipped: bool) -> Catalog:
     from akshi_mesh.process.advisories import REPLACE
     from sandbox.advisories.status import read_catalog
     from sandbox.errors import MalformedInput
@@ -223,7 +223,7 @@ def _catalog(session: Session, *, shipped: bool) -> "Catalog":
         raise CommandFailed(str(wrong), hint=REPLACE) from wrong
 
 
-def _store(session: Session, catalog: "Catalog", *, shipped: bool) -> None:
+def _store(session: Session, catalog: Catalog, *, shipped: bool) -> None:
     from identity.files import write_private
     from sandbox.advisories import status
     from sandbox.advisories.osv import BYTES_MAX

@@ -153,7 +153,7 @@ def _install(
     tier: int | None,
     *,
     plain: bool,
-    project: "NativeProject | None",
+    project: NativeProject | None,
 ) -> int:
     """Return the agent's tier, after installing its libraries or checking that tier 2 works."""
     from akshi_mesh.authoring.libraries import install_libraries

@@ -75,7 +75,7 @@ class DevAgent:
     allow: list[str]
     mounts: list[str]
     writable_journals: tuple[str, ...]
-    project: "NativeProject | None"
+    project: NativeProject | None
 
 
 class DevLoop:

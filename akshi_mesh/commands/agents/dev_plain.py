@@ -51,7 +51,7 @@ def answer(task):
 
 
 def run_plain(
-    calls: "NodeCalls", source: Path, parts: Sequence[object], *, once: bool
+    calls: NodeCalls, source: Path, parts: Sequence[object], *, once: bool
 ) -> CommandFailed | None:
     """Run the agent in `source` in this process, now and after every save, until Ctrl-C."""
     sys.path.insert(0, str(SDK))
@@ -68,7 +68,7 @@ def run_plain(
 
 
 def run_outside(
-    calls: "NodeCalls",
+    calls: NodeCalls,
     source: Path,
     project: NativeProject | None,
     parts: Sequence[dict[str, Any]],

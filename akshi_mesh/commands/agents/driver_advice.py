@@ -56,7 +56,7 @@ def advising_url_env(source: Path, url_env: Sequence[str]) -> Iterator[None]:
     """If the test run in the block fails, name the usual cause for a project with PostgreSQL."""
     try:
         yield
-    except (InvalidAgent, UsageError):
+    except InvalidAgent, UsageError:
         if not url_env and drivers_in(source) & (_POSTGRES | _POSTGRES_PACKAGES):
             output.note(
                 "if the agent reads a PostgreSQL URL from its environment as it starts, reserve "

@@ -218,7 +218,7 @@ def _print_code(
     session: Session,
     path: Path,
     file: str | None,
-    code: "CodeSnapshot",
+    code: CodeSnapshot,
     facts: dict[str, str],
     *,
     wants: list[str],
@@ -263,7 +263,7 @@ def _inspect_source(session: Session, file: Path, agent: str | None) -> bool:
     return True
 
 
-def _print_inspection(made: "Inspected", verdict: "Verdict") -> None:
+def _print_inspection(made: Inspected, verdict: Verdict) -> None:
     child = "jailed child" if sys.platform == "linux" else "child process"
     lines = [f"no: {line}" for line in verdict.refusals] or [
         "its imports and exports are valid; it was not compiled"
@@ -292,7 +292,7 @@ def _print_inspection(made: "Inspected", verdict: "Verdict") -> None:
         output.note(line)
 
 
-def _fact_rows(made: "Inspected") -> list[tuple[str, str]]:
+def _fact_rows(made: Inspected) -> list[tuple[str, str]]:
     facts = _facts(made)
     return [
         ("file", facts["file"]),
@@ -304,7 +304,7 @@ def _fact_rows(made: "Inspected") -> list[tuple[str, str]]:
     ]
 
 
-def _facts(made: "Inspected") -> dict[str, Any]:
+def _facts(made: Inspected) -> dict[str, Any]:
     return {
         "file": str(made.path),
         "size_bytes": made.size,

@@ -175,7 +175,7 @@ def _texts(request: str) -> Iterator[str]:
     """Yield every string value in a request's JSON."""
     try:
         waiting = [json.loads(request)]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return
     while waiting:
         match waiting.pop():

@@ -54,7 +54,7 @@ def register(app: click.Group) -> None:
     derived_command(app, operations.reconcile, _show_reconciled)
 
 
-def _show_tail(session: Session, records: "list[AuditLine]", given: Given) -> None:
+def _show_tail(session: Session, records: list[AuditLine], given: Given) -> None:
     session.rows(records, _record_row, empty="the audit log is empty")
     if len(records) == given["limit"]:
         first = records[0]["seq"]
@@ -62,7 +62,7 @@ def _show_tail(session: Session, records: "list[AuditLine]", given: Given) -> No
             note_shortened(len(records), "record", same_command(before=first))
 
 
-def _record_row(record: "AuditLine") -> tuple[str, ...]:
+def _record_row(record: AuditLine) -> tuple[str, ...]:
     about = record["detail"] or record["facts"].get("subject") or record["facts"].get("peer", "")
     return (
         human.when(record["at_ms"]),
@@ -279,7 +279,7 @@ def prove(
 
 
 @output.ignoring_closed_pipes()
-def _show_reconciled(session: Session, report: "ReconcileReport", _: Given) -> None:
+def _show_reconciled(session: Session, report: ReconcileReport, _: Given) -> None:
     if session.as_json:
         output.print_json(report)
     else:
@@ -308,7 +308,7 @@ def _show_reconciled(session: Session, report: "ReconcileReport", _: Given) -> N
 
 
 @contextmanager
-def _reader(session: Session) -> Iterator["AuditReader"]:
+def _reader(session: Session) -> Iterator[AuditReader]:
     from akshi_mesh.features.audit.reader import AuditReader
     from sync.storage.database import Database
 

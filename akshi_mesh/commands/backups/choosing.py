@@ -61,7 +61,7 @@ class ChosenCopy:
         earlier = (path for path in differences if path.parent.name < self.path.name)
         return any(sealed.read_header(path)[1] == self.parts[0].id for path in earlier)
 
-    def better_copies(self) -> Iterator["ChosenCopy"]:
+    def better_copies(self) -> Iterator[ChosenCopy]:
         """Yield the earlier copies on this machine that are complete and intact, newest first."""
         earlier = [copy for copy in self._local_copies() if copy.received_ms < self._received_ms]
         complete = [copy for copy in earlier if copy.label.is_complete]

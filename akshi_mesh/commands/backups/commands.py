@@ -194,7 +194,7 @@ def _check_restore_options(
 
 def _source(
     session: Session, file: Path | None, device: str | None, *, ask_owner: bool
-) -> "ChosenCopy | Path":
+) -> ChosenCopy | Path:
     from akshi_mesh.commands.backups import choosing
 
     if device is not None:

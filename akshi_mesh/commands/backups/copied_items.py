@@ -112,14 +112,14 @@ def _rows(
         why = f"the copy has more than {ROWS_MAX:,} facts or schedules, so it may be forged"
         raise UsageError(why, hint="choose an older copy")
     for row in rows:
-        is_typed = all(map(isinstance, row, columns.values()))
+        is_typed = all(map(isinstance, row, columns.values(), strict=False))
         yield dict(zip(columns, row, strict=True)) if is_typed else None
 
 
 def _fact(row: Mapping[str, Any]) -> CopiedFact | None:
     try:
         causes = json.loads(row["causes"] or "[]")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(causes, list) or not all(isinstance(c, str) and c.isascii() for c in causes):
         return None

@@ -58,7 +58,7 @@ class _NewItem(NamedTuple):
 
     kind: _Kind
     description: str
-    add: "Callable[[_Tally], None]"
+    add: Callable[[_Tally], None]
 
 
 @dataclass(slots=True)

@@ -27,7 +27,7 @@ def choose_free_ports(path: Path, reserved: Collection[int]) -> list[str]:
         notes = list(_change_ports(edit, set(reserved)))
         if edit.is_changed:  # without validating it, since certificates may still be missing
             replace_file(path, edit.text.encode())
-    except (OperatorError, AkshiError, ValueError, TypeError):
+    except OperatorError, AkshiError, ValueError, TypeError:
         return []
     return notes
 

@@ -176,7 +176,7 @@ def note_held_copy(session: Session, did: str) -> None:
         )
 
 
-def findings(session: Session) -> "list[Finding]":
+def findings(session: Session) -> list[Finding]:
     """Return the `doctor` findings about backups. None of them is a failure."""
     home = session.home
     found: list[Finding] = []

@@ -61,7 +61,7 @@ def open_copy(
     try:
         settings = CopySettings.load(staged)
         inner = key.identify()[0] if key else did_of(staged)
-    except (IdentityError, OSError):
+    except IdentityError, OSError:
         raise sealed.InvalidCopy(copy.path, "its key or its permit is unreadable") from None
     permit = settings.permit if settings else None
     if not permit or (permit.recovery, permit.device) != (recovery.public_key, copy.device):

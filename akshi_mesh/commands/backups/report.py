@@ -37,7 +37,7 @@ def report_restore(session: Session, restored: Restored) -> None:
     """Print the result of a restore. `session` must belong to the restored home."""
     try:
         _report(session, restored)
-    except (OperatorError, AkshiError):
+    except OperatorError, AkshiError:
         if not restored.damage:
             raise
         output.note("after a repair, check the node's trust entries, grants and tokens")

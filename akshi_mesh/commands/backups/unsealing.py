@@ -64,7 +64,7 @@ def _stored_files(staged: Home) -> list[StoredFile]:
 
 
 def _verified_pieces(
-    name: str, path: Path, sealed: SealedFile, box: "SealedBox[PrivateKey]", sha256: str
+    name: str, path: Path, sealed: SealedFile, box: SealedBox[PrivateKey], sha256: str
 ) -> Iterator[BackupPiece]:
     """Yield the pieces of a file. The last one deletes it again, unless it has the right hash."""
     digest = hashlib.sha256()
@@ -75,7 +75,7 @@ def _verified_pieces(
                 digest.update(data)
                 yield BackupPiece(PieceKind.DATA, name, offset, data=data)
                 offset += len(data)
-    except (OSError, CryptoError):
+    except OSError, CryptoError:
         is_sound = False
     else:
         is_sound = digest.hexdigest() == sha256

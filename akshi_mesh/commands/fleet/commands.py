@@ -63,7 +63,7 @@ def register(app: CommandGroup) -> None:
     )
 
 
-def _print_drain(state: "pool_operations.DrainState") -> None:
+def _print_drain(state: pool_operations.DrainState) -> None:
     if not state.is_draining:
         output.print_lines("this node accepts pool tasks")
         return

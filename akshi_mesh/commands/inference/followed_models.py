@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 NAMES_SHOWN: Final = 8
 
 
-def add_followed(session: Session, new: "NewRoute") -> bool:
+def add_followed(session: Session, new: NewRoute) -> bool:
     """Follow a peer's models, or accept the prices of one. Return False if `new` is neither."""
     node, _, model = new.provider.partition("/")
     has_settings = bool(new.model or new.url or new.key_env or new.settings)

@@ -106,7 +106,7 @@ def apply_waiting(session: Session, journal: str, peer: str, *, yes: bool) -> No
         own = session.call(operations.waiting_erasures, journal, peer)
     try:
         review = session.call(operations.review_erasures_of_others, journal, peer)
-    except (NotFound, Denied):
+    except NotFound, Denied:
         if not own:
             raise
         review = None
@@ -239,7 +239,7 @@ def _change(entry: EntryInfo, *, is_delete: bool) -> str:
         return f"deletes {record}"
     try:
         values = dict(json.loads(entry["text"])["set"])
-    except (ValueError, TypeError, KeyError, RecursionError):
+    except ValueError, TypeError, KeyError, RecursionError:
         return f"has a malformed patch of {record}: {text!r}"
     values.pop("_deleted", None)
     if files:

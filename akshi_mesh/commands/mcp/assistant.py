@@ -137,7 +137,7 @@ def _post(ask: Callable[[dict[str, str], str], tuple[int, bytes]], token: str, l
         why = "the node rejected the token" if status == 401 else f"the node returned HTTP {status}"
     except (OSError, http.client.HTTPException) as failure:
         why = f"the node did not respond: {failure}"
-    except (ValueError, AttributeError, LookupError, TypeError):
+    except ValueError, AttributeError, LookupError, TypeError:
         why = "invalid JSON-RPC message"
     error = {"code": INTERNAL_ERROR, "message": why}
     return json.dumps({"jsonrpc": "2.0", "id": request_id, "error": error})

@@ -95,7 +95,7 @@ async def _read_pasted(offer: Offer) -> None:
             piece = await trio.to_thread.run_sync(
                 os.read, sys.stdin.fileno(), ADDRESS_BYTES_MAX, abandon_on_cancel=True
             )
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return
         *lines, rest = (rest[-ADDRESS_BYTES_MAX:] + (piece or b"\n")).split(b"\n")
         for line in lines:

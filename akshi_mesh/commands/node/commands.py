@@ -146,7 +146,7 @@ def _note_kept_database(path: Path | str | None) -> None:
         )
 
 
-def _pool_row(pool: "PoolInfo") -> tuple[str, str, str]:
+def _pool_row(pool: PoolInfo) -> tuple[str, str, str]:
     age = f" for up to {human.duration(pool['waiting_s'])}" if pool["waiting"] else ""
     last = f" (akshi-node why {pool['last_failed'][:8]})" if pool["failed"] else ""
     return (
@@ -156,7 +156,7 @@ def _pool_row(pool: "PoolInfo") -> tuple[str, str, str]:
     )
 
 
-def _note_unready_agents(agents: "list[AgentInfo]") -> None:
+def _note_unready_agents(agents: list[AgentInfo]) -> None:
     lacks = [(agent["name"], lack) for agent in agents for lack in lacks_of(agent)]
     for name, lack in lacks:
         output.note(f"{name} is not ready: {lack['why']}")
@@ -164,7 +164,7 @@ def _note_unready_agents(agents: "list[AgentInfo]") -> None:
         output.hint(hint)
 
 
-def _note_failed_logins(agents: "list[AgentInfo]") -> None:
+def _note_failed_logins(agents: list[AgentInfo]) -> None:
     for agent in agents:
         for database in agent.get("databases", ()):
             if database["why"]:
@@ -174,7 +174,7 @@ def _note_failed_logins(agents: "list[AgentInfo]") -> None:
                 output.hint(database["hint"])
 
 
-def _describe_usage(agent: "AgentInfo") -> str:
+def _describe_usage(agent: AgentInfo) -> str:
     calls, refused = (sum(counts.values()) for counts in (agent["calls"], agent["calls_refused"]))
     return (
         f"{agent['memory_bytes'] / MIB:.1f} MiB, {agent['fuel_used']} fuel, "
@@ -182,18 +182,18 @@ def _describe_usage(agent: "AgentInfo") -> str:
     )
 
 
-def _disk(disk: "DiskInfo") -> str:
+def _disk(disk: DiskInfo) -> str:
     free = "" if disk["free_bytes"] is None else f", {human.size(disk['free_bytes'])} free"
     parts = ", ".join(f"{name} {human.size(count)}" for name, count in disk["parts"].items())
     return f"{human.size(disk['used_bytes'])} used{free}: {parts or 'not measured yet'}"
 
 
-def _member(own: "OwnMembership") -> str:
+def _member(own: OwnMembership) -> str:
     tags = f"tags {' '.join(own['tags'])}" if own["tags"] else "no tags"
     return f"{own['name']}, {tags}, until {human.when(own['until_ms'])}"
 
 
-def _status_rows(now: "NodeStatus") -> list[tuple[str, str]]:
+def _status_rows(now: NodeStatus) -> list[tuple[str, str]]:
     sandbox = now["sandbox"]
     why = f" ({sandbox['why']})" if sandbox["why"] else ""
     refusals = ", ".join(f"{name} {count}" for name, count in sorted(now["refusals"].items()))
@@ -219,7 +219,7 @@ def _status_rows(now: "NodeStatus") -> list[tuple[str, str]]:
     ]
 
 
-def _describe_stalls(loop: "LoopInfo") -> str:
+def _describe_stalls(loop: LoopInfo) -> str:
     """Describe how often, and where, the event loop was blocked."""
     worst = loop["worst"]
     if worst is None:
@@ -233,7 +233,7 @@ def _waiting(count: int) -> str:
     return human.plural(count, "approval request") + (f" ({command})" if count else "")
 
 
-def _counts(counts: "TaskCounts") -> str:
+def _counts(counts: TaskCounts) -> str:
     return (
         f"{counts['sent']} sent = {counts['acknowledged']} acknowledged + {counts['queued']} queued"
         f" + {counts['expired']} expired + {counts['refused']} refused"
@@ -275,7 +275,7 @@ def stop(session: Session) -> None:
     in_time = replace(operations.stop, timeout_s=STOP_ANSWER_S)
     try:
         note = Client.at(session.home).call(in_time)["note"]
-    except (NoNode, BadToken):  # the token file may be corrupt
+    except NoNode, BadToken:  # the token file may be corrupt
         note = ""
         _end(busy, signal.SIGTERM)  # the watchdog receives this even if the event loop hangs
         time.sleep(SECOND_SIGNAL_S)
@@ -541,7 +541,7 @@ def fsck(
             )
 
 
-def _recover(session: Session, aside: Path, checked: "CheckReport") -> "list[Finding]":
+def _recover(session: Session, aside: Path, checked: CheckReport) -> list[Finding]:
     from akshi_mesh.commands.node.recover import recover_entries, stored_erasers
     from akshi_mesh.features.node.fsck import REPAIR
 
@@ -556,7 +556,7 @@ def _recover(session: Session, aside: Path, checked: "CheckReport") -> "list[Fin
     )
 
 
-def _compact(path: Path, checked: "CheckReport") -> "Finding":
+def _compact(path: Path, checked: CheckReport) -> Finding:
     """Compact the node's database unless its check failed, and return the outcome."""
     from akshi_mesh.commands.node.compact import compact_store
 

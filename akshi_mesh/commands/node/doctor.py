@@ -102,7 +102,7 @@ def apparmor(session: Session) -> None:
     session.answer({"profile": profile}, text=profile.splitlines())
 
 
-def _findings(session: Session) -> "Iterator[Finding]":
+def _findings(session: Session) -> Iterator[Finding]:
     from akshi_mesh.features.inference.checks import findings as model_findings
     from akshi_mesh.features.node import network_checks
 
@@ -140,7 +140,7 @@ def _findings(session: Session) -> "Iterator[Finding]":
                 yield from check(session)
 
 
-def _device_findings(session: Session) -> "Sequence[Finding]":
+def _device_findings(session: Session) -> Sequence[Finding]:
     from akshi_mesh.features.devices import operations as devices
 
     if not session.home.is_held():
@@ -158,21 +158,21 @@ def _device_findings(session: Session) -> "Sequence[Finding]":
     return found
 
 
-def _fleet_findings(session: Session) -> "Sequence[Finding]":
+def _fleet_findings(session: Session) -> Sequence[Finding]:
     from akshi_mesh.features.fleet import operations as fleet
     from identity.files import load_trust
 
     return session.call(fleet.findings) if load_trust(session.home.path).fleets else []
 
 
-def _backup_findings(session: Session) -> "Sequence[Finding]":
+def _backup_findings(session: Session) -> Sequence[Finding]:
     from akshi_mesh.commands.backups import listing
     from akshi_mesh.features.backups.generations import notices
 
     return [*notices.findings(session.home_hooks, session.home), *listing.findings(session)]
 
 
-def _labels(session: Session, config: "Config") -> "Iterator[Finding]":
+def _labels(session: Session, config: Config) -> Iterator[Finding]:
     from akshi_mesh.commands.node.label_checks import label_findings
     from akshi_mesh.features.secrets.operations import list_
     from sandbox.rules.endpoint import EndpointRule
@@ -193,7 +193,7 @@ def _checked(session: Session) -> str:
     return str(session.home.path)
 
 
-def _isolation(config: "Config | None") -> "Iterator[Finding]":
+def _isolation(config: Config | None) -> Iterator[Finding]:
     from akshi_mesh.config.model import Config
     from sandbox.runtimes.scan import scan
 
@@ -205,7 +205,7 @@ def _isolation(config: "Config | None") -> "Iterator[Finding]":
     yield from _self_test(config or Config(), host)
 
 
-def _self_test(config: "Config", host: "HostReport") -> "Iterator[Finding]":
+def _self_test(config: Config, host: HostReport) -> Iterator[Finding]:
     """Check that the sandbox can run a test agent and a database query, and yield the findings."""
     import tempfile
 
@@ -244,7 +244,7 @@ def _self_test(config: "Config", host: "HostReport") -> "Iterator[Finding]":
         yield passed("test database", "ran a statement")
 
 
-def _workspaces(config: "Config", host: "HostReport") -> "Iterator[Finding]":
+def _workspaces(config: Config, host: HostReport) -> Iterator[Finding]:
     """Check that the sandbox for coding agents' workspaces works on this machine.
 
     Success is only reported if some agent has a workspace.
@@ -266,14 +266,14 @@ def _workspaces(config: "Config", host: "HostReport") -> "Iterator[Finding]":
         )
 
 
-def _tier_findings(tiers: "Sequence[IsolationInfo]") -> "Iterator[Finding]":
+def _tier_findings(tiers: Sequence[IsolationInfo]) -> Iterator[Finding]:
     for what, tier in zip(("isolation", "programs", "microvms"), tiers, strict=False):
         text = f"{tier['level'] or 'none'}: {tier['why']}"
         more = f"; for stronger isolation: {tier['remedy']}" if tier["remedy"] else ""
         yield passed(what, text + more) if tier["ok"] else failed(what, text, tier["remedy"])
 
 
-def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
+def _running(session: Session, config: Config | None) -> Iterator[Finding]:
     from akshi_mesh.client import NoNode
     from akshi_mesh.features.node import network_checks
 
@@ -318,7 +318,7 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
         yield from _agent(agent)
 
 
-def _peer(peer: "PeerInfo") -> "Finding":
+def _peer(peer: PeerInfo) -> Finding:
     what = f"peer {peer['name'] or peer['did']}"
     state = describe_peer(peer)
     if peer["via"]:
@@ -336,7 +336,7 @@ def _peer(peer: "PeerInfo") -> "Finding":
     return failed(what, state, remedy)
 
 
-def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
+def _agent(agent: AgentInfo) -> Iterator[Finding]:
     from sandbox.formats.agent_schemas import ADD_TAG, union_warning
 
     what = f"agent {agent['name']}"
@@ -361,7 +361,7 @@ def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
         yield warned(f"types of {agent['name']}", warning, ADD_TAG)
 
 
-def _brokers(session: Session) -> "Iterator[Finding]":
+def _brokers(session: Session) -> Iterator[Finding]:
     from akshi_mesh.features.node import network_checks
     from akshi_mesh.features.peers.operations import brokers
 
@@ -379,7 +379,7 @@ def _brokers(session: Session) -> "Iterator[Finding]":
             )
 
 
-def _mail(session: Session) -> "Iterator[Finding]":
+def _mail(session: Session) -> Iterator[Finding]:
     """Check whether each broker stores mail. The check passes if at least one broker does."""
     from akshi_mesh.features.mail.operations import status
 
@@ -390,7 +390,7 @@ def _mail(session: Session) -> "Iterator[Finding]":
         yield passed("mail", box.words) if works else failed("mail", why, box.hint)
 
 
-def _engine_in_node(findings: "list[Finding]") -> "Iterator[Finding]":
+def _engine_in_node(findings: list[Finding]) -> Iterator[Finding]:
     """Warn if the running node loaded another engine than the one that is selected now."""
     from akshi_mesh.process.advisories import engine_finding
 
@@ -400,7 +400,7 @@ def _engine_in_node(findings: "list[Finding]") -> "Iterator[Finding]":
             yield warned("engine in the node", why, "akshi-node restart")
 
 
-def _inside_node(session: Session) -> "Iterator[Finding]":
+def _inside_node(session: Session) -> Iterator[Finding]:
     """Run checks inside the node's process, which systemd may restrict more than this command."""
     try:
         report = session.call(operations.machine, again=True)

@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 
 
 def label_findings(
-    agents: Sequence["AgentSpec"], secrets: Sequence[tuple[str | None, str]]
-) -> Iterator["Finding"]:
+    agents: Sequence[AgentSpec], secrets: Sequence[tuple[str | None, str]]
+) -> Iterator[Finding]:
     """Report the agents that a prompt injection could make leak private data.
 
     Such an agent reads untrusted text and private data, can send data out, and has data-flow labels
@@ -38,7 +38,7 @@ def label_findings(
             yield passed(f"labels of {spec.name}", why)
 
 
-def _data_flows(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ...]:
+def _data_flows(spec: AgentSpec, secret_hosts: Sequence[str]) -> tuple[list[str], ...]:
     """Sort an agent's capabilities by the data flows that they allow.
 
     Return three lists of capability names: those that read untrusted text, those that read private

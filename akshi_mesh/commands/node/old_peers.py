@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 _FIRST_TO_REFUSE: Final = "0.12"  # the first release that refuses those before `OLDEST_RELEASE`
 
 
-def check_old_peers(status: "NodeStatus", *, is_agreed: bool) -> None:
+def check_old_peers(status: NodeStatus, *, is_agreed: bool) -> None:
     """Name the peers that an upgrade of the running node would cut off.
 
     `status` may come from any earlier release, so only its oldest fields are read.

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import NodeStatus
 
 
-def present_status(session: Session) -> "NodeStatus":
+def present_status(session: Session) -> NodeStatus:
     """Return the status, after a comparison with the peers whose state is in doubt.
 
     The `status` operation itself never sends anything, because the dashboard polls it.

@@ -38,7 +38,7 @@ class TypedCondition:
     as_text: Any
 
     @classmethod
-    def parse(cls, word: str) -> "TypedCondition":
+    def parse(cls, word: str) -> TypedCondition:
         """Raise UsageError unless `word` is a field, an operator and a value."""
         check_utf8(word)
         field, operator, text = _split(word.strip())
@@ -76,7 +76,7 @@ class TypedCondition:
         """Whether the value is text that was probably meant as Python or SQL."""
         return isinstance(self.value, str) and bool(_FOREIGN.search(self.value))
 
-    def other_reading(self) -> "TypedCondition | None":
+    def other_reading(self) -> TypedCondition | None:
         """Return the condition with its value as text, unless that is the same."""
         if self.value == self.as_text:
             return None

@@ -126,7 +126,7 @@ def install(
     install_unit(session, config)
 
 
-def install_unit(session: Session, config: "Config") -> None:
+def install_unit(session: Session, config: Config) -> None:
     """Write, enable and start the unit, and print the result."""
     path = unit_path(session.home)
     earlier = None
@@ -157,7 +157,7 @@ def install_unit(session: Session, config: "Config") -> None:
         output.hint(lingering.remedy())
 
 
-def require_replaceable(session: Session, config: "Config") -> None:
+def require_replaceable(session: Session, config: Config) -> None:
     """Raise Refused if the node is running, and a service with `config` cannot take over."""
     why = None
     if handover.is_detached(session.home):
@@ -210,7 +210,7 @@ def remove(session: Session) -> None:
     session.answer({"unit": str(path)}, text=f"removed {path.name}")
 
 
-def findings(home: Home, config: "Config | None") -> "list[Finding]":
+def findings(home: Home, config: Config | None) -> list[Finding]:
     """Report whether the node starts at boot.
 
     That is the owner's choice, so nothing fails. A missing unit is only reported for an assistant.
@@ -253,11 +253,11 @@ def unit(home: Home, config: str | None, variables: Mapping[str, str] | None = N
     return text.replace("\nUMask=", f"\n{environment}UMask=")
 
 
-def _unit_for(session: Session, config: "Config") -> str:
+def _unit_for(session: Session, config: Config) -> str:
     return unit(session.home, config.source if session.config_path else None, _variables(config))
 
 
-def _variables(config: "Config") -> dict[str, str]:
+def _variables(config: Config) -> dict[str, str]:
     """Return the environment variables that the service needs to inherit from this shell."""
     found = {
         name: str(Path(os.environ[name]).absolute()) for name in _KEPT_PATHS if os.getenv(name)
@@ -272,7 +272,7 @@ def _variables(config: "Config") -> dict[str, str]:
     return found
 
 
-def _note_differences(session: Session, config: "Config") -> None:
+def _note_differences(session: Session, config: Config) -> None:
     """Warn about settings and environment variables that the service will not inherit."""
     note_other_config(session)
     listen = config.mesh.listen
@@ -288,7 +288,7 @@ def _note_differences(session: Session, config: "Config") -> None:
         )
 
 
-def _missing_variables(config: "Config") -> list[str]:
+def _missing_variables(config: Config) -> list[str]:
     """List the environment variables that `config` needs, and that the service does not get."""
     needed = {source.variable for source in config.secrets if source.variable}
     needed |= {

@@ -21,12 +21,12 @@ _CHANGES_BEHAVIOR: Final = frozenset({"--hold", "--listen", "--peer"})
 _SAVED_BY_KEEP: Final = frozenset({"--listen", "--peer"})
 
 
-def is_detached(home: "Home") -> bool:
+def is_detached(home: Home) -> bool:
     """Return whether the node runs in the background, where no terminal or supervisor owns it."""
     return bool(_options(home) & _DETACH)
 
 
-def obstacle(session: Session, config: "Config", missing_variables: Sequence[str]) -> str | None:
+def obstacle(session: Session, config: Config, missing_variables: Sequence[str]) -> str | None:
     """Return why a service with `config` cannot replace the detached node, or None if it can.
 
     `missing_variables` are the environment variables that `config` needs and the service lacks.
@@ -49,7 +49,7 @@ def obstacle(session: Session, config: "Config", missing_variables: Sequence[str
     return None
 
 
-def _options(home: "Home") -> set[str]:
+def _options(home: Home) -> set[str]:
     """Return the arguments of the running node, without the values after `=`.
 
     The set is empty if the node is not running on this machine, or /proc is unreadable.

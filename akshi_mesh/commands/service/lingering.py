@@ -44,6 +44,6 @@ def _loginctl(*arguments: str) -> str:
             timeout=TIMEOUT_S,
             check=True,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""
     return done.stdout.strip()

@@ -140,7 +140,7 @@ def map_inputs(
             )
             for result in stack.enter_context(closing(results)):
                 report.write(result)
-    except (KeyboardInterrupt, Unreachable):
+    except KeyboardInterrupt, Unreachable:
         _note_interruption(report)
         raise
     except (BatchStopped, UsageError) as error:
@@ -152,7 +152,7 @@ def map_inputs(
         raise report.error(at_least_once=at_least_once)
 
 
-def _note_interruption(report: "_Report") -> None:
+def _note_interruption(report: _Report) -> None:
     if report.progress:
         output.note("the open tasks continue, unless you repeat the command with --cancel")
         output.hint(f"to resume: {same_command(restart=None, cancel=None, retry_failed=None)}")
@@ -239,7 +239,7 @@ def _open_inputs(
     encoding: str | None,
     *,
     keep_quotes: bool | None,
-) -> "InputFile | list[Path]":
+) -> InputFile | list[Path]:
     from akshi_mesh.cli.input_files import WORKBOOK_FORMATS, open_input_file
 
     if str(file) != "-" and file.is_dir():
@@ -258,7 +258,7 @@ def _prepare(
     stack: ExitStack,
     session: Session,
     target: str,
-    inputs: "InputFile | list[Path]",
+    inputs: InputFile | list[Path],
     *,
     sheet: str | None,
     header_line: int | None,

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from akshi_mesh.api.errors import BadRequest, Denied, WouldInherit
 from akshi_mesh.api.operation import Operation
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
 # Placeholders that hints use for an unknown target, and an example of a real value for each.
 _PLACEHOLDER: Final = re.compile(r"(?:HOST|TARGET|DIR|DIRECTORY|NODE/AGENT|PATH)(?=/|$)")
 _EXAMPLES: Final = {"http_fetch": "example.org", "filesystem": "~/notes", "a2a": "self/reader"}
-P = ParamSpec("P")
-ResultT = TypeVar("ResultT")
 
 
 class NodeAccess(Protocol):
@@ -44,7 +42,7 @@ class NodeAccess(Protocol):
 
     def last_config(self) -> Config: ...
 
-    def call(
+    def call[**P, ResultT](
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT: ...
 
@@ -184,7 +182,7 @@ def entry(name: str, source: str, allowed: Allowed, **native: Any) -> dict[str, 
 
 
 def with_agent(
-    edit: "ConfigEdit", name: str, source: Path, allowed: Allowed, **native: Any
+    edit: ConfigEdit, name: str, source: Path, allowed: Allowed, **native: Any
 ) -> AgentSpec:
     """Add an agent to `edit` and return its parsed spec. The caller saves the file.
 

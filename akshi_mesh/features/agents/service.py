@@ -119,7 +119,7 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
 
 
 def _program_spec(
-    name: str, folder: Path, allow: Sequence[str], native: NativeStart, node: "EditedNode"
+    name: str, folder: Path, allow: Sequence[str], native: NativeStart, node: EditedNode
 ) -> AgentSpec:
     """Return the settings that `agents add` would give a native agent, without saving them."""
     if native.workspace:
@@ -165,7 +165,7 @@ def _changed_files(home: Home, spec: AgentSpec, cid: str) -> tuple[str, ...]:
     try:
         old = SourceVersion.parse((home.sources_path / f"{cid}.json").read_bytes(), cid)
         new = SourceVersion.read(spec)
-    except (InvalidAgent, OSError):
+    except InvalidAgent, OSError:
         return ()
     names = sorted({name for name, _ in old.files.items() ^ new.files.items()})
     if old.lock != new.lock:
@@ -322,7 +322,7 @@ class StoppedAgents:
     components: ApprovedComponents
     files: AgentFiles | None = field(default=None, kw_only=True)  # only `pack` and `purge` need it
     conversations: ConversationTable | None = field(default=None, kw_only=True)  # for `purge`
-    local: "EditedNode" = field(init=False)  # edits runtime.toml; set after construction
+    local: EditedNode = field(init=False)  # edits runtime.toml; set after construction
 
     async def pack(
         self, name: str, version: str | None, include: Sequence[str], memory_mb: int | None
@@ -397,8 +397,8 @@ class AgentService(StoppedAgents):
     Methods that need an existing agent raise UnknownAgent for an unknown name.
     """
 
-    supervisor: "Supervisor"
-    kept_log: "AgentLog"
+    supervisor: Supervisor
+    kept_log: AgentLog
     _: KW_ONLY
     did_of: Callable[[str], Did]  # returns the DID of an agent, by name
     audit: AuditLog  # records the commands of the owner
@@ -411,7 +411,7 @@ class AgentService(StoppedAgents):
     schedules: Callable[[], Mapping[str, object]]  # returns the schedules by agent name
     configured: Callable[[str], AgentSpec | None]  # reads an agent from runtime.toml on disk
     run_agent: Callable[[AgentSpec], Awaitable[None]]  # starts a new or reconfigured agent
-    prepare_draft: Callable[[AgentSpec], Awaitable["Image"]]  # compiles the code on disk
+    prepare_draft: Callable[[AgentSpec], Awaitable[Image]]  # compiles the code on disk
     cleaned: Callable[[str], str]  # redacts secrets from a string
     lacks: Callable[[AgentSpec], list[Lack]] = lambda _: []  # returns missing prerequisites
     early_call: Callable[[str], str] = lambda _: ""  # see `WasmRuntime.early_call`
@@ -724,7 +724,7 @@ class AgentService(StoppedAgents):
     def _note(self, name: str, code: str, *, detail: str = "") -> None:
         self.audit.note(AuditEvent.AGENT, subject=name, code=code, detail=detail, agent=name)
 
-    def _info(self, agent: "AgentStatus") -> AgentInfo:
+    def _info(self, agent: AgentStatus) -> AgentInfo:
         spec = self._spec(agent.name)
         usage = agent.usage
         # Accepted tasks wait in the database until a worker is free.
@@ -782,7 +782,7 @@ class AgentService(StoppedAgents):
         return info
 
 
-def build_offline(node: "StoppedNode") -> StoppedAgents:
+def build_offline(node: StoppedNode) -> StoppedAgents:
     """Create the service that manages agents while the node is stopped.
 
     For a running node, the service is created in `running/host.py`.

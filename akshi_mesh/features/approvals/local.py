@@ -204,7 +204,7 @@ class LocalApprovals:
         """
         try:
             last = self.table.last_of_call(task_id, number)
-        except (MalformedApproval, StorageUnavailable):
+        except MalformedApproval, StorageUnavailable:
             return True  # `ask` will then report the error to the agent
         return last is not None and last.state not in {ApprovalState.USED, ApprovalState.WITHDRAWN}
 

@@ -203,7 +203,7 @@ operations = Operations("approvals")
 
 @operations.reads(for_clients=True)
 async def list_(
-    approvals: "ApprovalService",
+    approvals: ApprovalService,
     *,
     state: Literal["pending", "all"] | None = None,
     agent: str | None = None,
@@ -224,7 +224,7 @@ async def list_(
 
 
 @operations.reads()
-async def show(approvals: "ApprovalService", id: str) -> ApprovalInfo:
+async def show(approvals: ApprovalService, id: str) -> ApprovalInfo:
     """Show an approval request, by its id or its start.
 
     Example: akshi-node approvals show apr-3f0c
@@ -233,7 +233,7 @@ async def show(approvals: "ApprovalService", id: str) -> ApprovalInfo:
 
 
 @operations.reads()
-async def read_prompt(approvals: "ApprovalService", id: str, *, offset: int = 0) -> bytes:
+async def read_prompt(approvals: ApprovalService, id: str, *, offset: int = 0) -> bytes:
     """Return a piece of the long prompt of a pending request, or empty bytes at its end.
 
     Check the whole text against the `sha256` in the request.
@@ -243,7 +243,7 @@ async def read_prompt(approvals: "ApprovalService", id: str, *, offset: int = 0)
 
 @operations.changes(for_clients=True, urgent=True, timeout_s=300.0)
 async def answer(
-    approvals: "ApprovalService",
+    approvals: ApprovalService,
     caller: Caller,
     ids: list[str],
     *,
@@ -268,19 +268,19 @@ async def answer(
 
 
 @operations.reads()
-async def rule(approvals: "ApprovalService", id: str) -> AlwaysRule:
+async def rule(approvals: ApprovalService, id: str) -> AlwaysRule:
     """Show the default rule that `always` would add to the requesting node's runtime.toml."""
     return await approvals.always.rule_for(id)
 
 
 @operations.reads()
-async def choices(approvals: "ApprovalService", id: str) -> list[AlwaysRule]:
+async def choices(approvals: ApprovalService, id: str) -> list[AlwaysRule]:
     """List the rules that `always` can write for a request, narrowest first."""
     return await approvals.always.choices_for(id)
 
 
 @operations.reads()
-async def attend(approvals: "ApprovalService", task_id: bytes) -> Done:
+async def attend(approvals: ApprovalService, task_id: bytes) -> Done:
     """Report that a user is watching a task, which delays its notifications by up to a minute."""
     approvals.attention.attend(task_id)
     return {"note": f"the task counts as watched for {ATTEND_S} s"}
@@ -288,7 +288,7 @@ async def attend(approvals: "ApprovalService", task_id: bytes) -> Done:
 
 @operations.changes()
 async def always(
-    approvals: "ApprovalService", id: str, *, hash: bytes, after: str, note: str | None = None
+    approvals: ApprovalService, id: str, *, hash: bytes, after: str, note: str | None = None
 ) -> AlwaysRule:
     """Write an allow rule and approve the request. The rule takes effect at the next `reload`.
 
@@ -299,25 +299,25 @@ async def always(
 
 
 @operations.changes(timeout_s=600.0)
-async def release(approvals: "ApprovalService", agent: str, rules: Sequence[str]) -> list[str]:
+async def release(approvals: ApprovalService, agent: str, rules: Sequence[str]) -> list[str]:
     """Approve an agent's waiting requests that these saved rules cover, and return their IDs."""
     return await approvals.always.release(agent, rules)
 
 
 @operations.reads(timeout_s=60.0)
-async def rules_by(approvals: "ApprovalService", did: str) -> list[SavedRule]:
+async def rules_by(approvals: ApprovalService, did: str) -> list[SavedRule]:
     """List the "always" rules that the node `did` added, as far back as the audit log goes."""
     return await approvals.rules_by(did)
 
 
 @operations.changes(timeout_s=600.0, urgent=True)
-async def remove_rule(approvals: "ApprovalService", agent: str, rule: str) -> None:
+async def remove_rule(approvals: ApprovalService, agent: str, rule: str) -> None:
     """Remove an "always" rule from an agent's settings, and reload the configuration."""
     await approvals.remove_rule(agent, rule)
 
 
 @operations.streams()
-async def watch(approvals: "ApprovalService", *, after: str = "") -> AsyncIterator[ApprovalChange]:
+async def watch(approvals: ApprovalService, *, after: str = "") -> AsyncIterator[ApprovalChange]:
     """Stream the pending approval requests, followed by every change."""
     if after and not (after.isascii() and after.isdigit()):
         raise BadRequest(

@@ -587,7 +587,7 @@ class OperatorNotifier:
             )
         except Denied:
             return NO_OPERATOR
-        except (NotFound, MalformedApproval):
+        except NotFound, MalformedApproval:
             return "the approval is for an unknown request"
         except ApprovalRefused as refusal:
             # Confirm a repeated answer, since its sender has not received the first confirmation.

@@ -125,12 +125,12 @@ def _arguments(info: ApprovalInfo) -> dict[str, Any]:
         found = (
             json.loads(json.loads(info["request"])[3]) if info["function"] == UseTool.name else {}
         )
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return {}
     return found if isinstance(found, dict) else {}
 
 
-def documents_rule(node: "NodeContext", info: ApprovalInfo) -> str:
+def documents_rule(node: NodeContext, info: ApprovalInfo) -> str:
     """Return the rule for an assistant's question to one of the owner's documents agents, or ""."""
     spec = node.agents.get(info["agent"])
     objection = info.get("objection")

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 APPROVALS_MAX: Final = 10_000  # the most that one query of the audit log returns
 
 
-async def rules_by(node: "NodeContext", approver: str) -> list[SavedRule]:
+async def rules_by(node: NodeContext, approver: str) -> list[SavedRule]:
     """Return the rules in runtime.toml that `approver` added, according to the audit log."""
     approvals = await node.call(
         audit_operations.tail, limit=APPROVALS_MAX, events=["approved"], text=approver

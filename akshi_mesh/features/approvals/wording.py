@@ -108,7 +108,7 @@ def describe_request(info: ApprovalInfo) -> Wording:
             for name, letter, value in zip(kind.names, types, arguments, strict=True)
         ]
         target = checked["at"]
-    except (ValueError, TypeError, LookupError, RecursionError):  # truncated, or unknown format
+    except ValueError, TypeError, LookupError, RecursionError:  # truncated, or unknown format
         return _wording(info, phrase._replace(parts=(("", exact(info["request"], lines=True)),)))
     if kind.target and target and target not in _texts(value for _, value in found):
         found.append((kind.target, target))

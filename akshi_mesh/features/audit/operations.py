@@ -104,7 +104,7 @@ operations = Operations("audit")
 
 @operations.reads(offline=True)
 async def tail(
-    audit: "StoredAudit",
+    audit: StoredAudit,
     *,
     limit: Annotated[
         int,
@@ -147,26 +147,26 @@ async def tail(
 
 
 @operations.reads()
-async def extent(audit: "AuditService") -> AuditExtent:
+async def extent(audit: AuditService) -> AuditExtent:
     """Return the range of records in the audit log."""
     return audit.extent()
 
 
 @operations.reads(timeout_s=PATIENT_S)
-async def verify(audit: "AuditService") -> AuditCheck:
+async def verify(audit: AuditService) -> AuditCheck:
     """Verify all records, hashes and signatures in the audit log."""
     return await audit.verify()
 
 
 @operations.reads()
-async def last_check(audit: "AuditService") -> AuditCheck | None:
+async def last_check(audit: AuditService) -> AuditCheck | None:
     """Return the result of the last `audit verify` since the node started."""
     return audit.last_check
 
 
 @operations.reads()
 async def of_tasks(
-    audit: "AuditService",
+    audit: AuditService,
     task_ids: Sequence[str],
     *,
     since_ms: int = 0,
@@ -184,7 +184,7 @@ async def of_tasks(
 
 @operations.reads()
 async def calls_at(
-    audit: "AuditService", who: str, task_id: str, *, since_ms: int, until_ms: int
+    audit: AuditService, who: str, task_id: str, *, since_ms: int, until_ms: int
 ) -> list[AuditLine] | None:
     """Fetch the host calls of a task that you sent to a node, or null if it does not respond.
 
@@ -194,14 +194,14 @@ async def calls_at(
 
 
 @operations.changes()
-async def checkpoint(audit: "AuditService") -> SignedCheckpoint:
+async def checkpoint(audit: AuditService) -> SignedCheckpoint:
     """Sign the current audit log. The checkpoint is on disk before it is returned."""
     return audit.checkpoint()
 
 
 @operations.changes(timeout_s=PATIENT_S)
 async def reconcile(
-    audit: "AuditService",
+    audit: AuditService,
     who: Annotated[str, Option("--with", metavar="WHO", help="The peer's DID or petname.")],
     *,
     limit: Annotated[int | None, Option(min=1, help="List this many findings, not 50.")] = None,

@@ -325,7 +325,7 @@ class AuditReader:
         self,
         *,
         limit: int,
-        wanted: "AuditFilter | None" = None,
+        wanted: AuditFilter | None = None,
         before: int | None = None,
         depth: int | None = None,
     ) -> list[tuple[int, AuditRecord]]:

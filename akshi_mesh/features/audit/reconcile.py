@@ -424,7 +424,7 @@ class Reconciler:
                 line.id == theirs.result_id and line.disposition is Disposition.DONE
                 for line in ReceiptBody.decode(receipt.body).receipts
             )
-        except (IdentityError, MalformedTask):
+        except IdentityError, MalformedTask:
             return problem, raw
         return ("" if covers_result and receipt.id == theirs.receipt_id else problem), raw
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import closing, suppress
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import structlog
 import trio
@@ -60,7 +60,6 @@ log = structlog.get_logger()
 
 REACH_S = 10.0  # the dial timeout
 TABLES = (*audit_log.SCHEMA, *receipts.SCHEMA)
-AnswerT = TypeVar("AnswerT")
 TICK_S = 1.0
 BUSY_TICK_S = 1 / 64
 PRUNE_PAUSE_S = 24 * 3_600.0
@@ -128,7 +127,7 @@ class StoredAudit:
                         break
         return line
 
-    async def _read(self, question: Callable[[AuditReader], AnswerT]) -> AnswerT:
+    async def _read[AnswerT](self, question: Callable[[AuditReader], AnswerT]) -> AnswerT:
         """Run the query function `question` in a thread with its own database connection."""
 
         def answer() -> AnswerT:
@@ -143,7 +142,7 @@ class AuditService(AuditLog, StoredAudit):
     """A running node's audit log, with methods to append, query, sign and verify records."""
 
     _: KW_ONLY
-    signer: "CheckpointSigner"
+    signer: CheckpointSigner
     reconciler: Callable[[], Reconciler]  # lazy, because the reconciler depends on this log
     peer_of: Callable[[str], bytes | None]  # returns the key of a DID or a name; None for this node
     reach: Callable[[bytes], Awaitable[None]] | None = None  # tries to link to a member of a fleet
@@ -514,7 +513,7 @@ def _calls(node: NodeContext, service: AuditService) -> CallsExchange:
     return exchange
 
 
-def build_offline(node: "StoppedNode") -> StoredAudit:
+def build_offline(node: StoppedNode) -> StoredAudit:
     """Build the audit reader for a stopped node. Works even if runtime.toml is invalid."""
     node.database.create(audit_log.SCHEMA)
     return StoredAudit(node.database, agents=None, name_of=node.name_of)

@@ -45,7 +45,7 @@ class ListedFile(NamedTuple):
     inode: int
 
     @classmethod
-    def of(cls, parts: tuple[str, ...], status: os.stat_result) -> "ListedFile":
+    def of(cls, parts: tuple[str, ...], status: os.stat_result) -> ListedFile:
         is_directory = stat.S_ISDIR(status.st_mode)
         identity = (status.st_ctime_ns, status.st_ino)
         return cls(parts, status.st_size, status.st_mtime_ns, is_directory, *identity)
@@ -103,7 +103,7 @@ class FolderListing:
         return self.files[-1]
 
 
-def writable_folders(config: "Config") -> list[Path]:
+def writable_folders(config: Config) -> list[Path]:
     """Return the folders that agents and their MCP servers may write. Parents come first."""
     paths = {path for spec in config.agents for path in spec.filesystem_writable}
     paths |= {path for spec in config.agents for mcp in spec.mcp_servers for path in mcp.write}
@@ -201,7 +201,7 @@ def may_be_newer(modified_ns: int, than_ms: int) -> bool:
     return modified_ns // 1_000_000 >= than_ms - MTIME_RESOLUTION_MS
 
 
-def fingerprint(home: "Home", config: "Config") -> bytes:
+def fingerprint(home: Home, config: Config) -> bytes:
     """Return a hash that changes with the files of a backup, apart from the node's database."""
     digest = hashlib.blake2b(digest_size=16)
     for path, listing in _agent_files(home, config):
@@ -221,7 +221,7 @@ def fingerprint(home: "Home", config: "Config") -> bytes:
     return digest.digest()
 
 
-def _agent_files(home: "Home", config: "Config") -> Iterator[tuple[Path, FolderListing]]:
+def _agent_files(home: Home, config: Config) -> Iterator[tuple[Path, FolderListing]]:
     """Yield the agents' folders and sources, and the files in them, each with its root."""
     from sandbox.errors import InvalidAgent
     from sandbox.runtimes.python.source import project_files

@@ -44,7 +44,7 @@ def manual_backup_path(home: Home) -> Path:
 
 
 def problems_without_copies(
-    home: Home, agents: Iterable["AgentSpec"], now_ms: int
+    home: Home, agents: Iterable[AgentSpec], now_ms: int
 ) -> Iterator[BackupProblem]:
     """Warn if the node has an assistant, and no recent backup file."""
     if not any(spec.builtin == ASSISTANT for spec in agents):
@@ -67,7 +67,7 @@ class CopyHealth(NamedTuple):
     def holder_name(self, key: bytes) -> str:
         return self.progress.settings.folder if key == FOLDER_KEY else self.name_of(key)
 
-    def last_copy(self) -> "LastCopy | None":
+    def last_copy(self) -> LastCopy | None:
         """Return the newest copy that is not on this machine, or None if there is none."""
         made_ms = self.progress.off_machine_ms
         holders = [

@@ -82,7 +82,7 @@ class Inventory(Record):
         try:
             with path.open("rb") as file:
                 return cls.decode(file.read(cls.BYTES_MAX))
-        except (OSError, IdentityError):
+        except OSError, IdentityError:
             return cls()
 
     @classmethod

@@ -40,7 +40,7 @@ class CopyLabel(Record):
         try:
             with (folder / _FILE_NAME).open("rb") as file:
                 return cls.decode(file.read(cls.BYTES_MAX))
-        except (OSError, IdentityError):
+        except OSError, IdentityError:
             return cls()
 
     def save(self, folder: Path) -> None:

@@ -21,7 +21,7 @@ class Layout(Enum):
     SEPARATE = "Format 3: each copy can be moved alone.\n"  # as a hard link, or else a file
 
     @classmethod
-    def of(cls, root: Path) -> "Layout":
+    def of(cls, root: Path) -> Layout:
         marker = root / MARKER
         if not marker.is_file():
             return cls.SHARED

@@ -76,7 +76,7 @@ def _try_to_lock(descriptor: int) -> None:
         try:
             _lock(descriptor)
             break
-        except (BlockingIOError, PermissionError):  # a checkpoint is running
+        except BlockingIOError, PermissionError:  # a checkpoint is running
             time.sleep(_LOCK_PAUSE_S)
         except OSError:  # the file system has no locks
             break

@@ -71,7 +71,7 @@ class PackResult(Record):
 
 
 async def make_part(
-    node: "NodeContext", permit: CopyPermit, base: MadePart | None
+    node: NodeContext, permit: CopyPermit, base: MadePart | None
 ) -> tuple[MadePart, tuple[str, ...]]:
     """Make a differential backup against `base`, or a full backup if `base` is None.
 
@@ -112,7 +112,7 @@ async def make_part(
     return part, result.left_out
 
 
-def _sign_and_store(node: "NodeContext", folder: Path, result: PackResult) -> MadePart:
+def _sign_and_store(node: NodeContext, folder: Path, result: PackResult) -> MadePart:
     sealed.sign_part(folder / PART_FILE, result.id, node.key)
     part = MadePart(
         result.id, (folder / PART_FILE).stat().st_size, result.made_ms, result.is_complete

@@ -79,19 +79,19 @@ operations = Operations("backups")
 
 
 @operations.reads()
-async def held(backups: "BackupsService") -> list[HeldCopy]:
+async def held(backups: BackupsService) -> list[HeldCopy]:
     """List the newest copy that this node holds of each other device."""
     return backups.holder.newest_copies()
 
 
 @operations.reads()
-async def held_elsewhere(backups: "BackupsService", did: str) -> list[RemoteCopies]:
+async def held_elsewhere(backups: BackupsService, did: str) -> list[RemoteCopies]:
     """Ask your other linked devices for their newest copies of the device `did`."""
     return await backups.held_elsewhere(Did.parse(did).public_key)
 
 
 @operations.changes(timeout_s=COPY_S)
-async def copy(backups: "BackupsService") -> CopyResult:
+async def copy(backups: BackupsService) -> CopyResult:
     """Reread the settings for copies, make a copy, and wait until each reachable holder has it.
 
     Example: akshi-node backup --now
@@ -100,7 +100,7 @@ async def copy(backups: "BackupsService") -> CopyResult:
 
 
 @operations.changes()
-async def take_over(backups: "BackupsService", record: bytes) -> Done:
+async def take_over(backups: BackupsService, record: bytes) -> Done:
     """Run as a generation that the recovery key signed, so that other machines stand down."""
     backups.generations.take_over(record)
     return {"note": "this machine took over"}

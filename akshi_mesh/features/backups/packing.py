@@ -43,7 +43,7 @@ _ENCODER_KEY: Final = ("embeddings", "model_path")
 def take_snapshot(
     hooks: HomeHooks,
     home: Home,
-    config: "Config",
+    config: Config,
     *,
     copies_databases: bool = True,
     scratch_in: Path | None = None,
@@ -101,7 +101,7 @@ def _item_name(folder: SavedFolder) -> str:
     return FOLDER_PREFIX + folder.path
 
 
-def _record_databases(home: Home, config: "Config", snapshot: HomeSnapshot) -> None:
+def _record_databases(home: Home, config: Config, snapshot: HomeSnapshot) -> None:
     """Record which of the databases that the node may have are in the backup."""
     has_own = home.database_path.exists() and not home.has_lost_database
     snapshot.found["the node's database"] = [home.database_path.name] if has_own else []
@@ -138,7 +138,7 @@ def _add_security(hooks: HomeHooks, home: Home, snapshot: HomeSnapshot) -> None:
         snapshot.add(snapshot.scratch / name, f"security/{name}")
 
 
-def _add_folders(home: Home, config: "Config", snapshot: HomeSnapshot) -> tuple[SavedFolder, ...]:
+def _add_folders(home: Home, config: Config, snapshot: HomeSnapshot) -> tuple[SavedFolder, ...]:
     """Add the folders that agents may write. A folder inside another is saved as part of that."""
     saved: list[SavedFolder] = []
     for path in folders.writable_folders(config):
@@ -247,7 +247,7 @@ def _add_agent_databases(home: Home, snapshot: HomeSnapshot) -> None:
             snapshot.add(marker, f"agents/{marker.name}")
 
 
-def _check_agent_databases(config: "Config", snapshot: HomeSnapshot, checked_ms: int) -> None:
+def _check_agent_databases(config: Config, snapshot: HomeSnapshot, checked_ms: int) -> None:
     def has_changed(entry: BackupEntry) -> bool:
         log = entry.sibling("-wal").path
         if not log.exists() and read_counter(str(entry.path)):
@@ -291,7 +291,7 @@ def _code_of_tasks(home: Home, database: Database) -> list[Path]:
     return sorted((*home.code_path.glob("*"), *home.sources_path.glob("*")))
 
 
-def _packages(home: Home, config: "Config") -> list[Path]:
+def _packages(home: Home, config: Config) -> list[Path]:
     """Return the agent package files to back up.
 
     These are the packages that this node deployed to others, and those of its configured agents.
@@ -305,7 +305,7 @@ def _packages(home: Home, config: "Config") -> list[Path]:
     return sorted(found.union(home.packages_path.glob("*/*.json")))
 
 
-def _add_config(home: Home, config: "Config", snapshot: HomeSnapshot) -> dict[str, str]:
+def _add_config(home: Home, config: Config, snapshot: HomeSnapshot) -> dict[str, str]:
     """Add runtime.toml and the agents' files. Return `BackupContents.spellings`."""
     if not config.source:
         return {}
@@ -320,7 +320,7 @@ def _add_config(home: Home, config: "Config", snapshot: HomeSnapshot) -> dict[st
     return relative_grants(edit)
 
 
-def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: ConfigEdit) -> None:
+def _add_agents(home: Home, config: Config, snapshot: HomeSnapshot, edit: ConfigEdit) -> None:
     """Add each agent's code, and make `edit` point to where a restore will put it.
 
     A restore puts runtime.toml into the home. Code in the directory of runtime.toml keeps its
@@ -358,11 +358,11 @@ def _add_agents(home: Home, config: "Config", snapshot: HomeSnapshot, edit: Conf
             added.add(name)
 
 
-def _set_code_path(edit: ConfigEdit, spec: "AgentSpec", path: str) -> None:
+def _set_code_path(edit: ConfigEdit, spec: AgentSpec, path: str) -> None:
     edit.set((*edit.agent(spec.name), "source" if spec.source else "wasm_path"), path)
 
 
-def _code_files(spec: "AgentSpec", name: str) -> Iterator[tuple[str, Path]]:
+def _code_files(spec: AgentSpec, name: str) -> Iterator[tuple[str, Path]]:
     """Yield the stored name and path of an agent's code, and of the libraries beside a script."""
     from sandbox.runtimes.python.project import PROJECT_FILES
     from sandbox.runtimes.python.source import LIBRARIES, project_files
@@ -385,7 +385,7 @@ def _code_files(spec: "AgentSpec", name: str) -> Iterator[tuple[str, Path]]:
         yield str(PurePosixPath(name).with_name(LIBRARIES)), libraries
 
 
-def _runner_files(spec: "AgentSpec", name: PurePosixPath) -> list[tuple[str, Path]]:
+def _runner_files(spec: AgentSpec, name: PurePosixPath) -> list[tuple[str, Path]]:
     """Return the stored name and path of a tier 2 agent's source, requirements and lock.
 
     A restore can move the source. A granted folder that moved along would become part of it.

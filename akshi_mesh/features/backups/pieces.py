@@ -72,7 +72,7 @@ class BackupEntry:
     def path(self) -> Path:
         return self.root.joinpath(*self.parts)
 
-    def sibling(self, suffix: str) -> "BackupEntry":
+    def sibling(self, suffix: str) -> BackupEntry:
         """Return the entry of the file whose name is this file's, followed by `suffix`."""
         if not self.parts:
             return BackupEntry(self.name + suffix, Path(f"{self.root}{suffix}"))
@@ -96,7 +96,7 @@ class BackupEntry:
                 descriptor = inner
             is_regular = stat.S_ISREG(os.fstat(descriptor).st_mode)
             return os.fdopen(os.dup(descriptor), "rb") if is_regular else None
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         finally:
             if descriptor is not None:

@@ -80,7 +80,7 @@ class _NodeState(NamedTuple):
 class CopySender:
     """Makes this node's copies under one set of `settings`, and sends them."""
 
-    def __init__(self, node: "NodeContext", settings: CopySettings) -> None:
+    def __init__(self, node: NodeContext, settings: CopySettings) -> None:
         self.settings = settings
         self.progress = CopyProgress.load(node.home, settings)
         self.destinations: Collection[bytes] = ()  # the other devices, and perhaps `FOLDER_KEY`
@@ -389,7 +389,7 @@ class CopySender:
         try:
             for part in parts:
                 await trio.to_thread.run_sync(sealed.verify_part, part.path_in(self._node.home))
-        except (sealed.InvalidCopy, OSError):
+        except sealed.InvalidCopy, OSError:
             if parts == self.progress.parts:
                 self._set_progress(replace(self.progress, parts=()))
 

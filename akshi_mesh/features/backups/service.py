@@ -33,7 +33,7 @@ VERIFY_INTERVAL_MS: Final = DAY_MS  # a check reads all held copies
 class BackupsService:
     """Makes this node's copies, holds those of other devices, and exchanges generations."""
 
-    def __init__(self, node: "NodeContext") -> None:
+    def __init__(self, node: NodeContext) -> None:
         self.holder = transfer.CopyHolder(node)
         self.generations = exchange.attach(node)
         self._node = node
@@ -141,7 +141,7 @@ class BackupsService:
             left_out=sender.progress.left_out,
         )
 
-    def last_copy(self) -> "LastCopy | None":
+    def last_copy(self) -> LastCopy | None:
         return self._sender.health.last_copy() if self._sender else None
 
     def warnings(self) -> Iterator[str]:
@@ -166,7 +166,7 @@ class BackupsService:
         """Do nothing: a transfer fails together with its link."""
 
 
-def build(node: "NodeContext") -> BackupsService:
+def build(node: NodeContext) -> BackupsService:
     """Create the backup service, and accept the copies of the owner's other devices."""
     service = BackupsService(node)
     holder = service.holder

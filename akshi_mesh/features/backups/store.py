@@ -63,7 +63,7 @@ class StoredCopy:
         """Return when the copy claims to have been made, or None if it is unreadable."""
         try:
             return sealed.read_header(self.files()[-1])[0]
-        except (OSError, IndexError):
+        except OSError, IndexError:
             return None
 
     def needs(self) -> Path | None:
@@ -171,7 +171,7 @@ class CopyChecker:
         label = copy.label
         try:
             is_damaged = len(sealed.verify_copy(copy.path, self._verify)) < len(label.parts)
-        except (sealed.InvalidCopy, OSError):
+        except sealed.InvalidCopy, OSError:
             is_damaged = True
         if is_damaged != label.is_damaged:
             with suppress(OSError):  # the next check tries again

@@ -25,7 +25,7 @@ TIMEOUT_S: Final = 10.0  # the owner is waiting at a terminal
 _TIMES: Final = struct.Struct(">QQ")
 
 
-async def ask_devices(node: "NodeContext", device: bytes) -> list[RemoteCopies]:
+async def ask_devices(node: NodeContext, device: bytes) -> list[RemoteCopies]:
     """Return what each member of the group, other than this node and `device`, holds of it."""
     group = await trio.to_thread.run_sync(node.home_hooks.devices.stored_group, node.home)
     peers = [key for key in group.members if key not in (node.me, device)]
@@ -46,13 +46,13 @@ async def ask_devices(node: "NodeContext", device: bytes) -> list[RemoteCopies]:
     return list(answers.values())
 
 
-def attach(node: "NodeContext") -> None:
+def attach(node: NodeContext) -> None:
     """Answer the owner's other devices, with one thread for all of them."""
     answer = partial(_answer, node.home, trio.CapacityLimiter(1))
     node.links.streams.serve(SERVICE, handle=answer, check=partial(_check, node))
 
 
-def _check(node: "NodeContext", stream: LinkStream) -> None:
+def _check(node: NodeContext, stream: LinkStream) -> None:
     if not node.devices.role_of(stream.peer):
         raise StreamRefused("it lists its copies only for the devices of its group")
 

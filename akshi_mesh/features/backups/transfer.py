@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
+from typing import IO, TYPE_CHECKING, Any, Final
 
 import structlog
 import trio
@@ -51,8 +51,6 @@ _PART_ID: Final = re.compile(r"[0-9a-f]{64}")
 _ORIGIN: Final = re.compile(r"|[0-9a-f]{32}")
 _MALFORMED: Final = "the list of parts is malformed"
 
-ResultT = TypeVar("ResultT")
-
 
 def machine_id() -> bytes:
     """Return a value that the nodes and containers on one machine share until it restarts."""
@@ -75,7 +73,7 @@ class OutgoingCopy:
         self._offers = [offer for offer, _ in parts]
         self._files = [stack.enter_context(path.open("rb")) for _, path in parts]
 
-    async def send_to(self, node: "NodeContext", peer: bytes) -> bool:
+    async def send_to(self, node: NodeContext, peer: bytes) -> bool:
         """Send the copy until `peer` has verified it. Return whether it is on this machine.
 
         Raises:
@@ -127,7 +125,7 @@ class OutgoingCopy:
 class CopyHolder:
     """Holds the copies of the owner's other devices."""
 
-    def __init__(self, node: "NodeContext") -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._root = store.held_folder(node.home)
         self._busy: set[bytes] = set()  # the devices that are sending a copy
@@ -222,7 +220,7 @@ class CopyHolder:
         with trio.fail_after(IDLE_TIMEOUT_S):
             await stream.send_all(machine_id())
 
-    async def _in_thread(self, work: Callable[..., ResultT], *arguments: Any) -> ResultT:
+    async def _in_thread[ResultT](self, work: Callable[..., ResultT], *arguments: Any) -> ResultT:
         return await trio.to_thread.run_sync(work, *arguments, limiter=self._thread)
 
 

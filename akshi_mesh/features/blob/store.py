@@ -102,7 +102,7 @@ class Upload:
     offset: int = 0
     # The latest bytes: a secret may span chunks, and a partial chunk is not stored yet.
     tail: bytes = b""
-    digest: "hashlib._Hash" = field(default_factory=hashlib.sha256)
+    digest: hashlib._Hash = field(default_factory=hashlib.sha256)
 
 
 class BlobStore:

@@ -90,7 +90,7 @@ operations = Operations("channels")
 
 @operations.changes(timeout_s=CONNECT_S)
 async def add(
-    channels: "Channels",
+    channels: Channels,
     messenger: MessengerName,
     credential: str,
     *,
@@ -118,19 +118,19 @@ async def add(
 
 
 @operations.reads()
-async def candidate(channels: "Channels", name: str) -> PairingCandidate | None:
+async def candidate(channels: Channels, name: str) -> PairingCandidate | None:
     """Return the user who opened the pairing link, or None if nobody does within a few seconds."""
     return await channels.candidate(name)
 
 
 @operations.changes()
-async def confirm(channels: "Channels", name: str, *, user: str) -> ChannelInfo:
+async def confirm(channels: Channels, name: str, *, user: str) -> ChannelInfo:
     """Accept the `user` that `candidate` returned as the owner of the chat."""
     return await channels.confirm(name, user)
 
 
 @operations.reads(offline=True)
-async def list_(channels: "Channels") -> list[ChannelInfo]:
+async def list_(channels: Channels) -> list[ChannelInfo]:
     """List the connected messengers, and any problems with them.
 
     Example: akshi-node channels list
@@ -139,13 +139,13 @@ async def list_(channels: "Channels") -> list[ChannelInfo]:
 
 
 @operations.changes(offline=True)
-async def set_(channels: "Channels", name: str, *, is_conversational: bool) -> ChannelInfo:
+async def set_(channels: Channels, name: str, *, is_conversational: bool) -> ChannelInfo:
     """Change whether a channel is conversational. Its chat stays paired."""
     return channels.set_conversational(name, is_on=is_conversational)
 
 
 @operations.changes(offline=True, urgent=True, erases=True)
-async def remove(channels: "Channels", name: Annotated[str, "Name of the channel."]) -> None:
+async def remove(channels: Channels, name: Annotated[str, "Name of the channel."]) -> None:
     """Disconnect a messenger, and delete its token or account.
 
     Its unfinished tasks keep running, and its conversations remain in the dashboard.

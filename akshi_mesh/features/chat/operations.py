@@ -73,7 +73,7 @@ def help_rows(commands: Mapping[str, tuple[str, str]]) -> list[tuple[str, str]]:
     ]
 
 
-def confirmation_parts(change: "Confirmation") -> tuple[str, Sequence[str]]:
+def confirmation_parts(change: Confirmation) -> tuple[str, Sequence[str]]:
     """Return the node's sentence about a change, and the lines of the agent's text to quote."""
     if change.lines or not change.quote:
         return change.text, change.lines
@@ -82,7 +82,7 @@ def confirmation_parts(change: "Confirmation") -> tuple[str, Sequence[str]]:
     return change.text, (change.quote,)
 
 
-def confirmation_lines(changes: Iterable["Confirmation"]) -> list[str]:
+def confirmation_lines(changes: Iterable[Confirmation]) -> list[str]:
     """Return the text of confirmations. Exactly the lines with an agent's words start with "│"."""
     lines = []
     previous = ""
@@ -96,7 +96,7 @@ def confirmation_lines(changes: Iterable["Confirmation"]) -> list[str]:
     return lines
 
 
-def last_to_report(confirmations: Sequence["Confirmation"]) -> int:
+def last_to_report(confirmations: Sequence[Confirmation]) -> int:
     """Return the number to pass to `mark_shown` after showing `confirmations`, or 0 for no call.
 
     Only a change that is shown in full needs a report, because its node otherwise posts it again.
@@ -129,7 +129,7 @@ operations = Operations("chat")
 
 @operations.changes(timeout_s=COMMAND_S + 10)
 async def command(
-    chat: "Chats",
+    chat: Chats,
     target: str,
     name: str,
     argument: str = "",
@@ -149,12 +149,12 @@ async def command(
 
 
 @operations.changes()
-async def mark_shown(chat: "Chats", target: str, task_id: str, number: int) -> None:
+async def mark_shown(chat: Chats, target: str, task_id: str, number: int) -> None:
     """Report that a chat has shown a task's confirmations up to `number`, so they need no post."""
     chat.mark_shown(target, task_id, number)
 
 
 @operations.reads(timeout_s=COMMAND_S + 10)
-async def is_assistant(chat: "Chats", target: str) -> bool:
+async def is_assistant(chat: Chats, target: str) -> bool:
     """Return whether `target` is a built-in assistant, here or on another own device."""
     return await chat.is_assistant(target)

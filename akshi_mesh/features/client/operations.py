@@ -58,7 +58,7 @@ operations = Operations("client")
 
 @operations.changes()
 async def add(
-    client: "ClientService",
+    client: ClientService,
     name: str,
     *,
     allow: Sequence[str],
@@ -86,7 +86,7 @@ async def add(
 
 
 @operations.reads(offline=True)
-async def list_(client: "ClientService") -> list[ClientInfo]:
+async def list_(client: ClientService) -> list[ClientInfo]:
     """List the API clients that have a token.
 
     Example: akshi-node client list
@@ -95,13 +95,13 @@ async def list_(client: "ClientService") -> list[ClientInfo]:
 
 
 @operations.reads(for_clients=True)
-async def agents(client: "ClientService", caller: Caller) -> list[str]:
+async def agents(client: ClientService, caller: Caller) -> list[str]:
     """List the agents that this client may use, such as ``self/reader`` or ``bob/reader``."""
     return client.agents(caller)
 
 
 @operations.changes(offline=True, urgent=True)
-async def remove(client: "ClientService", name: Annotated[str, "Name of the client."]) -> Done:
+async def remove(client: ClientService, name: Annotated[str, "Name of the client."]) -> Done:
     """Revoke a client's token and cancel its tasks.
 
     Example: akshi-node client remove editor
@@ -110,7 +110,7 @@ async def remove(client: "ClientService", name: Annotated[str, "Name of the clie
 
 
 @operations.changes(offline=True)
-async def confirm(client: "ClientService", name: Annotated[str, "Name of the client."]) -> Done:
+async def confirm(client: ClientService, name: Annotated[str, "Name of the client."]) -> Done:
     """Let a token that a restore has suspended work again.
 
     Example: akshi-node client confirm editor

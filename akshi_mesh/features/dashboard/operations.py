@@ -44,14 +44,14 @@ _START_S = 60.0  # the first link imports the pages, which can take over 10 s on
 
 
 @operations.changes(timeout_s=_START_S)
-async def open_(dashboard: "DashboardService") -> DashboardLink:
+async def open_(dashboard: DashboardService) -> DashboardLink:
     """Start the dashboard if necessary, and return a login link."""
     return await dashboard.open()
 
 
 @operations.changes(timeout_s=_START_S)
 async def pair(
-    dashboard: "DashboardService",
+    dashboard: DashboardService,
     name: str | None = None,
     *,
     is_limited: bool = False,
@@ -65,7 +65,7 @@ async def pair(
 
 
 @operations.reads(offline=True)
-async def list_(dashboard: "DashboardService") -> list[PairedBrowser]:
+async def list_(dashboard: DashboardService) -> list[PairedBrowser]:
     """List the paired browsers.
 
     Example: akshi-node dashboard list
@@ -74,9 +74,7 @@ async def list_(dashboard: "DashboardService") -> list[PairedBrowser]:
 
 
 @operations.changes(offline=True, urgent=True)
-async def remove(
-    dashboard: "DashboardService", name: Annotated[str, "Name of the browser."]
-) -> Done:
+async def remove(dashboard: DashboardService, name: Annotated[str, "Name of the browser."]) -> Done:
     """Remove a paired browser and log it out immediately.
 
     Example: akshi-node dashboard remove phone
@@ -86,7 +84,7 @@ async def remove(
 
 
 @operations.changes(urgent=True)
-async def close(dashboard: "DashboardService") -> Done:
+async def close(dashboard: DashboardService) -> Done:
     """Log all browsers out, and stop serving the dashboard.
 
     Paired browsers are removed.

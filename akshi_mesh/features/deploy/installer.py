@@ -120,7 +120,7 @@ class OrderInstaller:
             return
         except MountAdded:
             return  # the order is unfinished, so the receiver starts it again
-        except (StoreError, AuditUnavailable):
+        except StoreError, AuditUnavailable:
             raise
         except DoesNotStart as failure:
             state = OrderState.FAILED
@@ -409,7 +409,7 @@ class OrderInstaller:
                 )
             else:
                 done = await self.node.call(agents.add, upload, inherit=True, **terms)
-        except (OperatorError, AkshiError):
+        except OperatorError, AkshiError:
             budget = ("holder", "daily", "earlier", "earlier_until_ms")
             old = {name: getattr(before, name) for name in budget}
             self.orders.save(replace(self.orders.rows[row.place], **old))

@@ -128,7 +128,7 @@ operations = Operations("deploy")
 
 
 @operations.changes(timeout_s=COMMAND_S)
-async def start(deploy: "DeployService", upload: str, *, to: Sequence[str]) -> Deployment:
+async def start(deploy: DeployService, upload: str, *, to: Sequence[str]) -> Deployment:
     """Deploy a package from `agents_upload` to these nodes: names, DIDs, or `@TAG`.
 
     A tag includes nodes that get it later. Returns once the deployment is stored; use `status` to
@@ -138,7 +138,7 @@ async def start(deploy: "DeployService", upload: str, *, to: Sequence[str]) -> D
 
 
 @operations.changes(timeout_s=COMMAND_S)
-async def rollback(deploy: "DeployService", agent: str, *, to: Sequence[str] = ()) -> Deployment:
+async def rollback(deploy: DeployService, agent: str, *, to: Sequence[str] = ()) -> Deployment:
     """Undo the last deployment of an agent on these nodes, or on all if none are given.
 
     Of a tag's nodes, or of all nodes, only those with the newest package go back.
@@ -147,14 +147,14 @@ async def rollback(deploy: "DeployService", agent: str, *, to: Sequence[str] = (
 
 
 @operations.changes(timeout_s=COMMAND_S, urgent=True)
-async def remove(deploy: "DeployService", agent: str, *, to: Sequence[str] = ()) -> Deployment:
+async def remove(deploy: DeployService, agent: str, *, to: Sequence[str] = ()) -> Deployment:
     """Remove a deployed agent from these nodes, or from all. Its data stays there."""
     return await deploy.remove(agent, to)
 
 
 @operations.reads()
 async def status(
-    deploy: "DeployService", agent: str | None = None, *, ask: bool = False
+    deploy: DeployService, agent: str | None = None, *, ask: bool = False
 ) -> list[Deployment]:
     """List the agents that this node has deployed, with their state on each node.
 
@@ -164,7 +164,7 @@ async def status(
 
 
 @operations.changes(timeout_s=COMMAND_S)
-async def forget(deploy: "DeployService", agent: str, *, to: Nodes = ()) -> list[str]:
+async def forget(deploy: DeployService, agent: str, *, to: Nodes = ()) -> list[str]:
     """Stop managing a deployed agent on some or all nodes. It stays installed there.
 
     Example: akshi-node deploy remove-record clerk --to old-laptop
@@ -173,7 +173,7 @@ async def forget(deploy: "DeployService", agent: str, *, to: Nodes = ()) -> list
 
 
 @operations.reads()
-async def received(deploy: "DeployService") -> list[ReceivedOrder]:
+async def received(deploy: DeployService) -> list[ReceivedOrder]:
     """List deployments that other nodes sent to this node.
 
     Example: akshi-node deploy received
@@ -183,14 +183,14 @@ async def received(deploy: "DeployService") -> list[ReceivedOrder]:
 
 @operations.reads(timeout_s=60.0)
 async def review(
-    deploy: "DeployService", id: str, *, file: str | None = None, offset: int = 0
+    deploy: DeployService, id: str, *, file: str | None = None, offset: int = 0
 ) -> CodeReview:
     """Return the code that an approval request would install, or a piece of one of its files."""
     return await deploy.review(id, file, offset)
 
 
 @operations.reads(timeout_s=60.0)
-async def errors(deploy: "DeployService", node: str, agent: str) -> list[LogLine]:
+async def errors(deploy: DeployService, node: str, agent: str) -> list[LogLine]:
     """Return the newest errors of an agent that this node has deployed to `node`.
 
     The owner of that node must have allowed it, with `deploy allow --errors`.
@@ -200,7 +200,7 @@ async def errors(deploy: "DeployService", node: str, agent: str) -> list[LogLine
 
 @operations.changes(offline=True)
 async def allow(
-    deploy: "StoppedDeploy",
+    deploy: StoppedDeploy,
     who: Who,
     *,
     tag: FleetTag = None,
@@ -251,7 +251,7 @@ async def allow(
 
 @operations.reads(offline=True)
 async def check(
-    deploy: "StoppedDeploy",
+    deploy: StoppedDeploy,
     *,
     agents: Sequence[str],
     caps: Sequence[str] = (),
@@ -265,7 +265,7 @@ async def check(
 
 
 @operations.changes(offline=True, urgent=True)
-async def deny(deploy: "StoppedDeploy", who: Who, *, tag: FleetTag = None) -> DeployRight:
+async def deny(deploy: StoppedDeploy, who: Who, *, tag: FleetTag = None) -> DeployRight:
     """Revoke a deploy permission. Agents that are already deployed stay installed.
 
     Example: akshi-node deploy deny ann
@@ -274,7 +274,7 @@ async def deny(deploy: "StoppedDeploy", who: Who, *, tag: FleetTag = None) -> De
 
 
 @operations.reads(offline=True)
-async def rights(deploy: "StoppedDeploy") -> list[DeployRight]:
+async def rights(deploy: StoppedDeploy) -> list[DeployRight]:
     """List who may deploy here without approval.
 
     Example: akshi-node deploy rights

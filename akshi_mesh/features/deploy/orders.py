@@ -76,7 +76,7 @@ class HeldOrder(Record):
         both = (self.daily, self.earlier if now_ms < self.earlier_until_ms else None)
         return max(filter(None, both), key=lambda budget: budget.micro, default=None)
 
-    def with_budget(self, daily: Money | None, *, now_ms: int) -> "HeldOrder":
+    def with_budget(self, daily: Money | None, *, now_ms: int) -> HeldOrder:
         """Return a copy in which the deployed agent has the daily budget `daily`.
 
         The old budget counts against the sender's limit for another day. Otherwise the sender could

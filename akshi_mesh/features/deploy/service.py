@@ -348,5 +348,5 @@ def _receiver(
     )
 
 
-def build_offline(node: "StoppedNode") -> StoppedDeploy:
+def build_offline(node: StoppedNode) -> StoppedDeploy:
     return StoppedDeploy(DeployRights(node.database, node.audit, node.trust))

@@ -1,14 +1,13 @@
 """Key-value tables for deployment records."""
 
 from collections.abc import Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from akshi_mesh.process.disk_reserve import DiskReserve
 from identity.cbor import Record
 from sync.errors import StoreFull
 from sync.storage.database import Database
 
-RecordT = TypeVar("RecordT", bound=Record)
 RIGHTS: Final = "deploy_rights"
 ORDERS: Final = "deploy_orders"  # received from other nodes
 RELEASES: Final = "deploy_releases"
@@ -20,7 +19,7 @@ SCHEMA: Final = tuple(
 )
 
 
-class RecordTable(Generic[RecordT]):
+class RecordTable[RecordT: Record]:
     """A key-value table of CBOR records. The caller opens the transaction for each write."""
 
     def __init__(self, database: Database, name: str, kind: type[RecordT]) -> None:

@@ -6,7 +6,7 @@ Spec: docs/spec/devices.md §5. Model: docs/spec/tla/Admissions.tla.
 
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.devices.state import DeviceLimits, GroupState, LimitedDevice
@@ -26,7 +26,6 @@ from identity.trust import (
 FULL_RIGHTS: Final = frozenset({Right.parse("a2a:*"), Right.parse("inference:*")})
 FULL_CAPS: Final = frozenset(CapRight.parse(str(capability)) for capability in Capability) - {SPEND}
 _COPIED_ACTS: Final = ("a2a", "inference")  # journals are never shared automatically
-ValueT = TypeVar("ValueT")
 
 
 def is_restricted(entry: Trusted | None, budget: DailySpend | None) -> bool:
@@ -180,11 +179,11 @@ class SharedLimits:
         self.trust.replace(self.trust.store.with_entry(changed))
 
 
-def _changed_set(
+def _changed_set[ValueT](
     own: frozenset[ValueT], old: frozenset[ValueT], new: frozenset[ValueT]
 ) -> frozenset[ValueT]:
     return (own - (old - new)) | (new - old)
 
 
-def _changed_value(own: ValueT, old: ValueT, new: ValueT) -> ValueT:
+def _changed_value[ValueT](own: ValueT, old: ValueT, new: ValueT) -> ValueT:
     return new if own == old else own

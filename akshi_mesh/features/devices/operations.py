@@ -123,7 +123,7 @@ operations = Operations("devices")
 
 
 @operations.reads()
-async def list_(devices: "DevicesService") -> list[GroupDeviceInfo]:
+async def list_(devices: DevicesService) -> list[GroupDeviceInfo]:
     """List your devices, with their state and agents.
 
     Example: akshi-node devices list
@@ -132,31 +132,31 @@ async def list_(devices: "DevicesService") -> list[GroupDeviceInfo]:
 
 
 @operations.reads()
-async def own_name(devices: "DevicesService") -> str:
+async def own_name(devices: DevicesService) -> str:
     """Return this device's name in your device group, or else the machine's host name."""
     return devices.listing.own_name()
 
 
 @operations.reads()
-async def routes(devices: "DevicesService") -> list[IndirectRoute]:
+async def routes(devices: DevicesService) -> list[IndirectRoute]:
     """List the devices that can only reach each other while one third device is on."""
     return devices.listing.routes()
 
 
 @operations.reads()
-async def removals(devices: "DevicesService") -> list[RemovalNotice]:
+async def removals(devices: DevicesService) -> list[RemovalNotice]:
     """Report if this device was removed, or if other devices have not confirmed a removal."""
     return devices.listing.removals()
 
 
 @operations.reads()
-async def check_add(devices: "DevicesService", name: str, *, paired: bool = False) -> GroupIdentity:
+async def check_add(devices: DevicesService, name: str, *, paired: bool = False) -> GroupIdentity:
     """Check that a device with this name can be added, and return the group that it would join."""
     return devices.check_add(name, paired=paired)
 
 
 @operations.changes()
-async def create(devices: "DevicesService", group: str, roster: bytes) -> Done:
+async def create(devices: DevicesService, group: str, roster: bytes) -> Done:
     """Create a device group from its DID and its first signed roster."""
     devices.create(group, roster)
     return {"note": "created a device group"}
@@ -164,7 +164,7 @@ async def create(devices: "DevicesService", group: str, roster: bytes) -> Done:
 
 @operations.changes()
 async def add(
-    devices: "DevicesService",
+    devices: DevicesService,
     name: str,
     *,
     invitation_id: str | None = None,
@@ -181,7 +181,7 @@ async def add(
 
 @operations.changes(timeout_s=JOIN_S + 15)
 async def accept(
-    devices: "DevicesService", name: Annotated[str, "The name or DID of one of your devices."]
+    devices: DevicesService, name: Annotated[str, "The name or DID of one of your devices."]
 ) -> Done:
     """Join a paired device's group, or lift a member's block or limits.
 
@@ -194,7 +194,7 @@ async def accept(
 
 @operations.reads()
 async def plan_removal(
-    devices: "DevicesService",
+    devices: DevicesService,
     names: Sequence[str],
     *,
     keep: Sequence[str] = (),
@@ -209,7 +209,7 @@ async def plan_removal(
 
 @operations.changes(urgent=True)
 async def remove(
-    devices: "DevicesService", roster: bytes, *, retirements: Sequence[bytes] = ()
+    devices: DevicesService, roster: bytes, *, retirements: Sequence[bytes] = ()
 ) -> list[GroupDeviceInfo]:
     """Apply and distribute a signed roster. Return the devices that have not confirmed it yet.
 
@@ -219,26 +219,26 @@ async def remove(
 
 
 @operations.reads(timeout_s=REVIEW_S)
-async def review(devices: "DevicesService", name: str) -> list[DeviceReview]:
+async def review(devices: DevicesService, name: str) -> list[DeviceReview]:
     """List what a removed or blocked device changed here and on each other member."""
     return await devices.reviews.review(devices.listing.find_former(name))
 
 
 @operations.reads()
-async def plan_rename(devices: "DevicesService", name: str, new_name: str) -> RenamePlan:
+async def plan_rename(devices: DevicesService, name: str, new_name: str) -> RenamePlan:
     """Draft the record that renames a device."""
     return devices.removals.plan_rename(name, new_name)
 
 
 @operations.changes()
-async def rename(devices: "DevicesService", record: bytes) -> Done:
+async def rename(devices: DevicesService, record: bytes) -> Done:
     """Apply and distribute a signed rename."""
     return {"note": devices.removals.rename(record)}
 
 
 @operations.changes(urgent=True, timeout_s=JOIN_S)
 async def leave(
-    devices: "DevicesService",
+    devices: DevicesService,
     *,
     force: Annotated[bool, "Leave even if no other device can be told."] = False,
 ) -> Done:

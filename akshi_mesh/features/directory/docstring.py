@@ -29,7 +29,7 @@ def docstring_of(agent: AgentSpec) -> str:
     for path in [source / name for name in names] if source.is_dir() else [source]:
         try:
             return docstring_in(read_file(path, bytes_max=FILE_BYTES_MAX).decode("utf-8-sig"))
-        except (InvalidAgent, OSError, UnicodeDecodeError):
+        except InvalidAgent, OSError, UnicodeDecodeError:
             continue
     return ""
 

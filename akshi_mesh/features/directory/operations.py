@@ -128,7 +128,7 @@ operations = Operations("directory")
 
 @operations.reads(for_clients=True, timeout_s=TAG_S + 15)
 async def agents(
-    directory: "DirectoryService", caller: Caller, node: str | None = None
+    directory: DirectoryService, caller: Caller, node: str | None = None
 ) -> list[AgentListing]:
     """List the agents that you can send tasks to, with their descriptions and skills.
 
@@ -139,7 +139,7 @@ async def agents(
 
 @operations.reads(timeout_s=TAG_S)
 async def machines(
-    directory: "DirectoryService",
+    directory: DirectoryService,
     *,
     tag: str = "",
     text: str = "",

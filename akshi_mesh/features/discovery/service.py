@@ -141,14 +141,14 @@ class DiscoveryService:
     def _here(self) -> tuple[Address, ...]:
         return tuple(address for address in self._reached_at() if not address.is_local)
 
-    async def _find(self, lan: "LanProcess", peer: bytes) -> None:
+    async def _find(self, lan: LanProcess, peer: bytes) -> None:
         answer = await lan.ask(_name(Did(peer)))
         address = self._address(answer) if answer is not None else None
         self._suggest(peer, address, source="lan")
         if address is not None:
             log.info("discovery.found", did=str(Did(peer)), address=str(address))
 
-    def _address(self, answer: "FoundPlace") -> Address | None:
+    def _address(self, answer: FoundPlace) -> Address | None:
         """Pick a peer's address from a multicast DNS response, preferring local subnets.
 
         Return None if no address is usable.
@@ -171,7 +171,7 @@ class DiscoveryService:
                 continue
         return None
 
-    def _announcement(self, here: Collection[Address]) -> tuple[str, "FoundPlace"]:
+    def _announcement(self, here: Collection[Address]) -> tuple[str, FoundPlace]:
         hosts = [address.host for address in here]
         port = next(iter(here)).port
         return _name(self._did), {"hosts": hosts, "port": port, "network": self._network}

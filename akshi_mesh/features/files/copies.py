@@ -30,7 +30,7 @@ Holders = Mapping[FileRow, Sequence[bytes]]
 class StoredCopies:
     """Only the files that have a holder are in a result. Without a trust file, none has."""
 
-    def __init__(self, hooks: HomeHooks, home: Home, config: "Config", database: Database) -> None:
+    def __init__(self, hooks: HomeHooks, home: Home, config: Config, database: Database) -> None:
         self._hooks = hooks
         self._home = home
         self._config = config

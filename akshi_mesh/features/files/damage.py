@@ -37,7 +37,7 @@ class DamagedFiles:
         refetch: Starts fetching a file, even in an on-demand journal.
     """
 
-    def __init__(self, store: "FileStore") -> None:
+    def __init__(self, store: FileStore) -> None:
         self.names: set[str] = set()
         self.refetch: Callable[[FileRow], object] = lambda _row: None
         self._store = store

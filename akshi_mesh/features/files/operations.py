@@ -22,7 +22,7 @@ class UploadInfo(TypedDict):
 
 
 @operations.changes(for_clients=True, timeout_s=PATIENT_S)
-async def upload(files: "FileService", caller: Caller, journal: str, body: RawBody) -> UploadInfo:
+async def upload(files: FileService, caller: Caller, journal: str, body: RawBody) -> UploadInfo:
     """Store the raw request body as a file to attach. `journal` goes in the URL's query."""
     caller.check_journal_write(journal)
     owner = files.owner_of(caller)
@@ -31,7 +31,7 @@ async def upload(files: "FileService", caller: Caller, journal: str, body: RawBo
 
 
 @operations.changes(for_clients=True)
-async def discard(files: "FileService", caller: Caller, journal: str, upload: str) -> None:
+async def discard(files: FileService, caller: Caller, journal: str, upload: str) -> None:
     """Delete an upload that you have not attached."""
     caller.check_journal_write(journal)
     owner = files.owner_of(caller)
@@ -42,7 +42,7 @@ async def discard(files: "FileService", caller: Caller, journal: str, upload: st
 
 @operations.reads(for_clients=True, timeout_s=PATIENT_S)
 async def download(
-    files: "FileService",
+    files: FileService,
     caller: Caller,
     journal: str,
     place: str,
@@ -83,7 +83,7 @@ async def download(
 
 @operations.reads(for_clients=True, timeout_s=PATIENT_S)
 async def verify(
-    files: "FileService", caller: Caller, journal: str, place: str, index: int = 0
+    files: FileService, caller: Caller, journal: str, place: str, index: int = 0
 ) -> bool:
     """Hash a stored file, and return whether it is here and sound. A bad one is fetched again."""
     from sync.journal.entry import EntryPlace
@@ -94,7 +94,7 @@ async def verify(
 
 @operations.reads(for_clients=True)
 async def fetched(
-    files: "FileService", caller: Caller, journal: str, place: str, index: int = 0
+    files: FileService, caller: Caller, journal: str, place: str, index: int = 0
 ) -> int:
     """Return how many bytes of a file have reached this node."""
     from sync.journal.entry import EntryPlace

@@ -38,7 +38,7 @@ class FileService:
 
     owner_of = staticmethod(owner_of)
 
-    def __init__(self, state: FileState, node: "NodeContext | None" = None) -> None:
+    def __init__(self, state: FileState, node: NodeContext | None = None) -> None:
         self.state = state
         self.table = state.table
         self._node = node
@@ -46,7 +46,7 @@ class FileService:
         self.table.observers.append(lambda _row: state.sweep_due.notify())
 
     @cached_property
-    def store(self) -> "FileStore":
+    def store(self) -> FileStore:
         from akshi_mesh.features.files.store import FileStore
 
         store = FileStore(self.state)
@@ -55,25 +55,25 @@ class FileService:
         return store
 
     @cached_property
-    def uploads(self) -> "FileUploads":
+    def uploads(self) -> FileUploads:
         from akshi_mesh.features.files.uploads import FileUploads
 
         return FileUploads(self.store, self.open)
 
     @cached_property
-    def sweeper(self) -> "FileSweeper":
+    def sweeper(self) -> FileSweeper:
         from akshi_mesh.features.files.sweeper import FileSweeper
 
         return FileSweeper(self.store)
 
     @cached_property
-    def _reader(self) -> "FileReader":
+    def _reader(self) -> FileReader:
         from akshi_mesh.features.files.reading import FileReader
 
         return FileReader(self.store)
 
     @cached_property
-    def exchange(self) -> "FileExchange":
+    def exchange(self) -> FileExchange:
         from akshi_mesh.features.files.transfer.exchange import FileExchange
 
         assert self._node is not None, "the node runs"
@@ -86,13 +86,13 @@ class FileService:
 
     def append(
         self,
-        caller: "Caller",
+        caller: Caller,
         journal: str,
-        entry: "NewEntry",
+        entry: NewEntry,
         *,
-        sources: "Sequence[FileSource]",
+        sources: Sequence[FileSource],
         key: str | None,
-    ) -> "Written":
+    ) -> Written:
         """Implement the journals' `EntryFiles`."""
         writes = self._journals.writes
         return self.uploads.append(writes, caller, journal, entry, sources=sources, key=key)
@@ -104,10 +104,10 @@ class FileService:
     def _has_any(self) -> bool:
         return has_files(self.state.database)
 
-    def with_peer(self, peer: bytes) -> "PeerFiles | None":
+    def with_peer(self, peer: bytes) -> PeerFiles | None:
         return self.exchange.reports.with_peer(peer) if self._used.is_set() else None
 
-    def gaps_with(self, peer: bytes) -> "list[PeerGap]":
+    def gaps_with(self, peer: bytes) -> list[PeerGap]:
         return list(self.exchange.gaps.with_peer(peer)) if self._used.is_set() else []
 
     def remarks_on(self, peer: bytes) -> list[str]:
@@ -131,7 +131,7 @@ class FileService:
 
     async def receive(
         self, owner: str, journal: str, chunks: AsyncIterable[bytes], *, size_bytes: int | None
-    ) -> "StoredUpload":
+    ) -> StoredUpload:
         """Store a file for `owner` to attach. Raises FilesFull, FileHasSecret or BadRequest."""
         return await self.uploads.receive(owner, journal, chunks, size_bytes=size_bytes)
 
@@ -144,7 +144,7 @@ class FileService:
         offset: int = 0,
         wait_s: float = 0,
         scan_secrets: bool = False,
-    ) -> "OpenedFile":
+    ) -> OpenedFile:
         """Open a file of an entry. Raises NotFound, FileNotAvailable, FileHasSecret or Damaged."""
         row = self._row(journal, place, index)
         if not row.is_held:
@@ -198,7 +198,7 @@ class FileService:
         await self.sweeper.run()
 
 
-def build(node: "NodeContext") -> FileService:
+def build(node: NodeContext) -> FileService:
     def confirm_erasures() -> None:
         with node.mesh.transaction():
             node.mesh.after_commit(node.mesh.journals.confirm_unlinked())
@@ -225,7 +225,7 @@ def build(node: "NodeContext") -> FileService:
     return service
 
 
-def _add_transfer(node: "NodeContext", service: FileService) -> None:
+def _add_transfer(node: NodeContext, service: FileService) -> None:
     # The transfer starts with the first file, whose entry may already have been removed by then.
     early: list[FileRow] = []
     service.table.observers.append(early.append)

@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 @dataclass(eq=False, repr=False, kw_only=True)
 class FileState:
     database: Database
-    journals: "JournalEngine"
+    journals: JournalEngine
     path: Path
     quota_mb: int
     name_of: Callable[[bytes], str]
     now_ms: Callable[[], int]
     flushed: Callable[[], Awaitable[None]]  # waits until all commits are on disk
-    all_secrets: "Callable[[], Search]"
-    strong_secrets: "Callable[[], Search]"  # refusing a guessable one would confirm a guess
+    all_secrets: Callable[[], Search]
+    strong_secrets: Callable[[], Search]  # refusing a guessable one would confirm a guess
     on_unlinked: Callable[[], None] = lambda: None
     sweep_due: Signal = field(default_factory=Signal)
 
@@ -34,5 +34,5 @@ class FileState:
         return self.journals.store.files
 
 
-def owner_of(caller: "Caller") -> str:
+def owner_of(caller: Caller) -> str:
     return "" if caller.client is None else f"client:{caller.client}"

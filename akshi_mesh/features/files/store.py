@@ -62,7 +62,7 @@ class FileStore:
         claims: The quota and size of each file in `incoming` that node.db does not count.
     """
 
-    def __init__(self, state: "FileState") -> None:
+    def __init__(self, state: FileState) -> None:
         self.state = state
         self.database = state.database
         self.table = state.table
@@ -123,7 +123,7 @@ class FileStore:
             raise NotFound(f"entry {row.place} was erased or removed, and so was its file")
 
     @asynccontextmanager
-    async def partial(self, row: FileRow) -> AsyncIterator["PartialFile"]:
+    async def partial(self, row: FileRow) -> AsyncIterator[PartialFile]:
         """Start or resume storing a missing file. Only one task at a time may do so."""
         if is_in_trash(self.database, row.stored):
             await self.empty_trash()  # the entry was removed, and has returned
@@ -141,7 +141,7 @@ class FileStore:
             with trio.CancelScope(shield=True), suppress(OSError):
                 await self._leave(row, part, is_resumed=is_resumed)
 
-    async def _leave(self, row: FileRow, part: "PartialFile", *, is_resumed: bool) -> None:
+    async def _leave(self, row: FileRow, part: PartialFile, *, is_resumed: bool) -> None:
         """Release a download's claim, and either delete its partial file or keep it resumable."""
         self.claims.pop(row.stored, None)
         is_unfinished = part.state is PartialState.ARRIVING

@@ -186,7 +186,7 @@ def _noting_missing(context: CallContext, journal: str, place: str, index: int) 
     """Let a consumer wait for a file that must be fetched, instead of blaming its entry."""
     try:
         yield
-    except (FileNotAvailable, FilesFull, Damaged):
+    except FileNotAvailable, FilesFull, Damaged:
         if not _STAGED.fullmatch(place) and (report := _report_of(context)):
             report.missing_file = (journal, place, index)
         raise

@@ -110,7 +110,7 @@ class FileUploads:
     async def copy(self, owner: str, journal: str, place: EntryPlace, index: int) -> StoredUpload:
         """Make an upload from a file of `journal`, so that another entry can have it too."""
 
-        async def chunks() -> AsyncGenerator[bytes, None]:
+        async def chunks() -> AsyncGenerator[bytes]:
             while chunk := await opened.read():
                 yield chunk
 

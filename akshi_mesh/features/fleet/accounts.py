@@ -216,7 +216,7 @@ class BrokerAccounts:
         signed, _, signature = jwt.rpartition(b".")
         try:
             verify(self._operator.public_key, signed, base64.urlsafe_b64decode(signature + b"=="))
-        except (BadSignature, binascii.Error):
+        except BadSignature, binascii.Error:
             return {}
         return dict(json.loads(base64.urlsafe_b64decode(signed.partition(b".")[2] + b"=="))["nats"])
 

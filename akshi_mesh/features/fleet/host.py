@@ -73,7 +73,7 @@ class FleetHost:
     reached_at: Callable[[], tuple[Address, ...]]
     access: Callable[[BrokerUrl], BrokerAccess]
     call: Callable[..., Awaitable[Any]]
-    running: "NodeContext | None" = None
+    running: NodeContext | None = None
 
     def __post_init__(self) -> None:
         record = self.database.value("SELECT record FROM fleet_enrolment")

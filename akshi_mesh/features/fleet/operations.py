@@ -145,7 +145,7 @@ operations = Operations("fleet")
 
 @operations.changes(offline=True)
 async def init(
-    fleet: "FleetService",
+    fleet: FleetService,
     *,
     name: str | None = None,
     node_name: str | None = None,
@@ -176,7 +176,7 @@ async def init(
 
 @operations.changes(offline=True)
 async def add_site(
-    fleet: "FleetService",
+    fleet: FleetService,
     name: str,
     *,
     brokers: Sequence[str],
@@ -195,14 +195,14 @@ async def add_site(
 
 
 @operations.changes(offline=True, timeout_s=ASKING_S, urgent=True)
-async def remove_site(fleet: "FleetService", name: str) -> Done:
+async def remove_site(fleet: FleetService, name: str) -> Done:
     """Revoke a site's access to the fleet's broker. Its members stay in the fleet."""
     return {"note": await fleet.remove_site(name)}
 
 
 @operations.changes(offline=True)
 async def invite(
-    fleet: "FleetService",
+    fleet: FleetService,
     *,
     tags: Tags = (),
     uses: Annotated[int, Option(min=1, max=USES_MAX, help="How many nodes may join.")] = 1,
@@ -266,7 +266,7 @@ async def invite(
 
 @operations.changes(offline=True, timeout_s=ASKING_S)
 async def join(
-    fleet: "FleetService", line: str, *, name: str | None = None, accept: bool = False
+    fleet: FleetService, line: str, *, name: str | None = None, accept: bool = False
 ) -> FleetStatus:
     """Join a fleet with the invitation `line`. Repeating the call changes nothing.
 
@@ -276,7 +276,7 @@ async def join(
 
 
 @operations.reads(offline=True)
-async def status(fleet: "FleetService") -> FleetStatus:
+async def status(fleet: FleetService) -> FleetStatus:
     """Show this node's fleet, member name and tags.
 
     Example: akshi-node fleet status
@@ -286,7 +286,7 @@ async def status(fleet: "FleetService") -> FleetStatus:
 
 @operations.reads(offline=True, timeout_s=ASKING_S)
 async def members(
-    fleet: "FleetService",
+    fleet: FleetService,
     *,
     tag: Annotated[
         str | None, Option(metavar="TAG", help="Only list members with this tag.")
@@ -303,7 +303,7 @@ async def members(
 
 
 @operations.reads(offline=True)
-async def lines(fleet: "FleetService") -> list[LineInfo]:
+async def lines(fleet: FleetService) -> list[LineInfo]:
     """List fleet invitations and how often each was used.
 
     Example: akshi-node fleet invites
@@ -313,7 +313,7 @@ async def lines(fleet: "FleetService") -> list[LineInfo]:
 
 @operations.changes(offline=True, urgent=True)
 async def end(
-    fleet: "FleetService", line: Annotated[str, "The invitation, its ID, or an ID prefix."]
+    fleet: FleetService, line: Annotated[str, "The invitation, its ID, or an ID prefix."]
 ) -> Done:
     """Close a fleet invitation. Nodes that already used it stay members.
 
@@ -324,7 +324,7 @@ async def end(
 
 @operations.changes(timeout_s=ASKING_S, urgent=True)
 async def revoke(
-    fleet: "FleetService",
+    fleet: FleetService,
     node: Annotated[str | None, Argument("NODE", help="Name or DID of a member.")] = None,
     *,
     joined_by: Annotated[
@@ -341,7 +341,7 @@ async def revoke(
 
 @operations.changes(offline=True, timeout_s=ASKING_S, urgent=True)
 async def leave(
-    fleet: "FleetService",
+    fleet: FleetService,
     *,
     force: Annotated[bool, Option(help="Leave even if the registrar is unreachable.")] = False,
 ) -> Done:
@@ -353,7 +353,7 @@ async def leave(
 
 
 @operations.reads(offline=True)
-async def other_tags(fleet: "FleetService", tag: str, *, did: str = "") -> list[str] | None:
+async def other_tags(fleet: FleetService, tag: str, *, did: str = "") -> list[str] | None:
     """If no member has `tag`, return the tags that are in use.
 
     Returns null if a member has the tag, the registrar times out, or `did` is given and is not this
@@ -363,6 +363,6 @@ async def other_tags(fleet: "FleetService", tag: str, *, did: str = "") -> list[
 
 
 @operations.reads(offline=True)
-async def findings(fleet: "FleetService") -> list[Finding]:
+async def findings(fleet: FleetService) -> list[Finding]:
     """Return the `doctor` findings for this node's fleet, if it is in one."""
     return fleet.findings()

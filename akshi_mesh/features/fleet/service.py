@@ -349,7 +349,7 @@ class FleetService:
         return is_renewed
 
 
-def build(node: "NodeContext") -> FleetService:
+def build(node: NodeContext) -> FleetService:
     host = FleetHost(
         home=node.home,
         database=node.database,
@@ -380,7 +380,7 @@ def build(node: "NodeContext") -> FleetService:
     return service
 
 
-def build_offline(node: "StoppedNode") -> FleetService:
+def build_offline(node: StoppedNode) -> FleetService:
     """Create the fleet service for a stopped node.
 
     The node's private key and secrets are only unlocked when they are first needed.
@@ -389,7 +389,7 @@ def build_offline(node: "StoppedNode") -> FleetService:
     from identity.files import load_key_asking
 
     @cache
-    def opened_secrets() -> "SecretsPort":
+    def opened_secrets() -> SecretsPort:
         structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
         found = node.home_hooks.secrets.open_broker(node)
         node.home_hooks.proxy.use(node.config, found)

@@ -110,7 +110,7 @@ class JailPorts:
             except PermissionError:
                 why = f"port {target.port} in the jail belongs to the node; use another port"
                 raise StreamRefused(why) from None
-            except (OSError, trio.TooSlowError, trio.ClosedResourceError):
+            except OSError, trio.TooSlowError, trio.ClosedResourceError:
                 why = f"nothing accepts connections on 127.0.0.1:{target.port} in the jail"
                 raise StreamRefused(f"{why}; ask the agent to start the server") from None
             with connected, self._audited(peer, target):

@@ -33,7 +33,7 @@ operations = Operations("forward")
 
 @operations.streams(changes=True)
 async def open_(
-    forward: "ForwardService",
+    forward: ForwardService,
     target: str,
     context_id: str,
     port: int,

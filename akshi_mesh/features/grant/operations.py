@@ -44,7 +44,7 @@ operations = Operations("grant")
 
 @operations.changes()
 async def make(
-    grants: "GrantService",
+    grants: GrantService,
     did: str,
     *,
     allow: Sequence[str] = (),
@@ -60,13 +60,13 @@ async def make(
 
 
 @operations.changes()
-async def use(grants: "GrantService", chain: bytes) -> GrantInfo:
+async def use(grants: GrantService, chain: bytes) -> GrantInfo:
     """Use a grant that another node gave to this one."""
     return grants.use(chain)
 
 
 @operations.reads(offline=True)
-async def list_(grants: "StoredGrants") -> list[GrantInfo]:
+async def list_(grants: StoredGrants) -> list[GrantInfo]:
     """List the grants that this node gave, holds, or was shown.
 
     They are sorted by expiry time.
@@ -77,7 +77,7 @@ async def list_(grants: "StoredGrants") -> list[GrantInfo]:
 
 
 @operations.reads(offline=True)
-async def show(grants: "StoredGrants", grant_id: GrantId) -> GrantInfo:
+async def show(grants: StoredGrants, grant_id: GrantId) -> GrantInfo:
     """Show the details of a grant.
 
     Example: akshi-node grant show 4c1e
@@ -86,7 +86,7 @@ async def show(grants: "StoredGrants", grant_id: GrantId) -> GrantInfo:
 
 
 @operations.changes(offline=True, urgent=True)
-async def drop(grants: "StoredGrants", grant_id: GrantId) -> Done:
+async def drop(grants: StoredGrants, grant_id: GrantId) -> Done:
     """Withdraw a grant that was given or shown, or delete a held one.
 
     Example: akshi-node grant remove 4c1e

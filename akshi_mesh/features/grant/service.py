@@ -589,7 +589,7 @@ def _info(kept: StoredGrant) -> GrantInfo:
     )
 
 
-def open_store(node: "NodeContext | StoppedNode", *, me: bytes = b"") -> GrantStore:
+def open_store(node: NodeContext | StoppedNode, *, me: bytes = b"") -> GrantStore:
     """Load a node's stored grants.
 
     `me` is the node's public key. It can be omitted if the caller only withdraws grants.
@@ -599,9 +599,7 @@ def open_store(node: "NodeContext | StoppedNode", *, me: bytes = b"") -> GrantSt
     return store
 
 
-def build(
-    node: "NodeContext", store: GrantStore, *, effects: Callable[[], Effects]
-) -> GrantService:
+def build(node: NodeContext, store: GrantStore, *, effects: Callable[[], Effects]) -> GrantService:
     """Create the grant service for a running node, and let grant holders connect to `node`."""
     service = GrantService(
         store,
@@ -617,7 +615,7 @@ def build(
     return service
 
 
-def build_offline(node: "StoppedNode") -> StoredGrants:
+def build_offline(node: StoppedNode) -> StoredGrants:
     """Construct the grant service of a stopped node. The audit log is opened on first use."""
     store = open_store(node, me=node.me)
     return StoredGrants(store, node.trust, lambda: node.audit)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -35,7 +35,6 @@ from sandbox.rules.endpoint import Url
 ROUTES: Final = ("router", "routes")
 DEFAULT: Final = ("router", "default_route")
 _HINTS: Final = {401: "check the API key", 404: "check the model name and the URL"}
-ResultT = TypeVar("ResultT")
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,7 +106,7 @@ class RouteEditor:
         await self.delete_key(name)
         return f"{name} was removed" + (f"; the default is {default}" if default else "")
 
-    async def save(self, change: Callable[[ConfigEdit], ResultT]) -> ResultT:
+    async def save[ResultT](self, change: Callable[[ConfigEdit], ResultT]) -> ResultT:
         """Apply `change` to the locked file in a thread, and return its result."""
 
         def write() -> ResultT:

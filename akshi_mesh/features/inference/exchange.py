@@ -17,7 +17,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Ma
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import trio
 
@@ -66,8 +66,6 @@ from sandbox.pacing.threads import in_thread_if
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 from sandbox.rules.secrets import Redactor
-
-ResultT = TypeVar("ResultT")
 
 REFUSAL_BYTES_MAX: Final = 16 << 10
 STREAM_BYTES_MAX: Final = 8 << 20  # the minimum size allowed for a response
@@ -246,7 +244,7 @@ class Exchange:
     @asynccontextmanager
     async def _response(
         self, url: Url, body: Table, headers: Mapping[str, str]
-    ) -> AsyncIterator["_Body"]:
+    ) -> AsyncIterator[_Body]:
         """Send a request and yield the response body. Raises ProviderRefused unless it is a 200."""
         context = self._context
         body = bodies.with_workarounds(body, self.workarounds | self._spec.omit_fields)
@@ -322,7 +320,7 @@ class Exchange:
         body = bodies.merged(body, context.route.restrictions)
         return bodies.merged(body, json.loads(self._spec.extra_body))
 
-    async def _work(self, work: Callable[[], ResultT]) -> ResultT:
+    async def _work[ResultT](self, work: Callable[[], ResultT]) -> ResultT:
         """Call `work`, in a thread if the prompt is long enough to stall the event loop."""
         return await in_thread_if(work, is_long=self._context.prompt.is_long)
 

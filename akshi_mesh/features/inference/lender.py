@@ -64,7 +64,7 @@ class _PeerLoad:
 class Lender:
     """Lets permitted peers list and call this node's models, while `run` is running."""
 
-    def __init__(self, node: "NodeContext", router: Router, clients: ModelClients) -> None:
+    def __init__(self, node: NodeContext, router: Router, clients: ModelClients) -> None:
         self._node = node
         self._router = router
         self._clients = clients
@@ -215,7 +215,7 @@ class Lender:
                     emit(await self._ask(stream, spec, prompt, program, emit))
         except MalformedInput as malformed:
             emit(_error(ModelRefusal(FaultCode.INVALID, malformed.why)))
-        except (trio.TooSlowError, StreamReset, trio.ClosedResourceError):
+        except trio.TooSlowError, StreamReset, trio.ClosedResourceError:
             emit(_error(ModelRefusal(FaultCode.UNAVAILABLE, "the request did not arrive in time")))
         except Exception as failure:  # a peer's request must not crash the node
             name = type(failure).__name__

@@ -119,7 +119,7 @@ async def _loaded(api: str, model: str) -> LoadedModel:
     return LoadedModel()
 
 
-async def findings(routes: Sequence[RouteSpec]) -> "list[Finding]":
+async def findings(routes: Sequence[RouteSpec]) -> list[Finding]:
     """Return a `doctor` finding for each supposedly local model whose prompts leave the machine."""
     found: list[Finding] = []
 

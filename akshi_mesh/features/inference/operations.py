@@ -210,7 +210,7 @@ operations = Operations("inference")
 
 @operations.changes(for_clients=True, timeout_s=TIMEOUT_S)
 async def prompt(
-    inference: "InferenceService", caller: Caller, request: dict[str, Any]
+    inference: InferenceService, caller: Caller, request: dict[str, Any]
 ) -> ModelReply:
     """Call a model with an `inference.prompt` request, under the same rules as an agent."""
     return await inference.clients.prompt(caller, request)
@@ -218,7 +218,7 @@ async def prompt(
 
 @operations.streams(for_clients=True, changes=True)  # each request may cost money
 async def stream(
-    inference: "InferenceService", caller: Caller, request: dict[str, Any], *, after: str = ""
+    inference: InferenceService, caller: Caller, request: dict[str, Any], *, after: str = ""
 ) -> AsyncIterator[ModelPart]:
     """Call a model like `prompt`, and stream the response."""
     if after:
@@ -227,13 +227,13 @@ async def stream(
 
 
 @operations.reads(for_clients=True)
-async def models(inference: "InferenceService", caller: Caller) -> list[str]:
+async def models(inference: InferenceService, caller: Caller) -> list[str]:
     """List the models that this client may use."""
     return inference.clients.models(caller)
 
 
 @operations.reads(offline=True)
-async def routes(inference: "InferenceService") -> list[RouteInfo]:
+async def routes(inference: InferenceService) -> list[RouteInfo]:
     """List the models, their prices, and their last failures.
 
     Example: akshi-node models list
@@ -243,7 +243,7 @@ async def routes(inference: "InferenceService") -> list[RouteInfo]:
 
 @operations.changes(offline=True, timeout_s=TIMEOUT_S)
 async def check(
-    inference: "InferenceService",
+    inference: InferenceService,
     name: Annotated[str | None, "The model to test. Defaults to all."] = None,
 ) -> list[RouteTest]:
     """Send a short prompt to a model, and show the response or error.
@@ -255,23 +255,21 @@ async def check(
 
 @operations.changes(offline=True, timeout_s=TIMEOUT_S)
 async def try_route(
-    inference: "InferenceService", route: dict[str, Any], key: str | None
+    inference: InferenceService, route: dict[str, Any], key: str | None
 ) -> RouteTest:
     """Send a short prompt to an unsaved route, given as a runtime.toml table."""
     return await inference.trials.try_new(route, key)
 
 
 @operations.changes(offline=True, timeout_s=TIMEOUT_S)
-async def offered(
-    inference: "InferenceService", route: dict[str, Any], key: str | None
-) -> list[str]:
+async def offered(inference: InferenceService, route: dict[str, Any], key: str | None) -> list[str]:
     """List the models that a route's provider offers. Empty if it has no such list."""
     return await inference.trials.offered(route, key)
 
 
 @operations.reads(offline=True, timeout_s=TIMEOUT_S)
 async def propose(
-    inference: "InferenceService",
+    inference: InferenceService,
     provider: str,
     *,
     url: str | None = None,
@@ -291,7 +289,7 @@ async def propose(
 
 @operations.changes(offline=True, timeout_s=TIMEOUT_S)
 async def add(
-    inference: "InferenceService",
+    inference: InferenceService,
     route: dict[str, Any],
     key: str | None,
     *,
@@ -304,14 +302,14 @@ async def add(
 
 
 @operations.reads(offline=True)
-async def transcription(inference: "InferenceService") -> list[RouteInfo]:
+async def transcription(inference: InferenceService) -> list[RouteInfo]:
     """List the transcription route, if there is one. `routes` omits it, as it takes no prompts."""
     return inference.transcription.listed() if inference.trials.section.transcription else []
 
 
 @operations.changes(offline=True, timeout_s=TIMEOUT_S)
 async def add_transcription(
-    inference: "InferenceService",
+    inference: InferenceService,
     route: dict[str, Any],
     key: str | None,
     *,
@@ -323,14 +321,14 @@ async def add_transcription(
 
 
 @operations.reads()
-async def sources(inference: "InferenceService") -> list[ModelSource]:
+async def sources(inference: InferenceService) -> list[ModelSource]:
     """List the owner's reachable devices that share models and are not followed yet."""
     return await inference.follow_editor.sources()
 
 
 @operations.changes(timeout_s=TIMEOUT_S)
 async def follow(
-    inference: "InferenceService",
+    inference: InferenceService,
     node: str,
     *,
     name: str | None = None,
@@ -347,7 +345,7 @@ async def follow(
 
 @operations.changes(offline=True, timeout_s=TIMEOUT_S, urgent=True)
 async def remove(
-    inference: "InferenceService",
+    inference: InferenceService,
     name: Annotated[str, "Name of the model, or 'NODE/*' to stop following a peer's models."],
 ) -> Done:
     """Remove a model, and delete its API key.

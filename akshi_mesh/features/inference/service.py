@@ -61,10 +61,10 @@ class InferenceService:
     """Implements the operations that manage models, and those with which API clients call them."""
 
     trials: Trials
-    node: "NodeContext | StoppedNode"
+    node: NodeContext | StoppedNode
     running_clients: ModelClients | None = None
     follower: Follower | None = None
-    trust: "TrustedNodes | None" = None
+    trust: TrustedNodes | None = None
 
     @property
     def clients(self) -> ModelClients:
@@ -72,14 +72,14 @@ class InferenceService:
         return self.running_clients
 
     @property
-    def editor(self) -> "RouteEditor":
+    def editor(self) -> RouteEditor:
         from akshi_mesh.features.inference.adding import RouteEditor  # loads tomlkit
 
         path = config_file(self.node.config, self.node.home).absolute()
         return RouteEditor(path, self.trials, self.node.call, self.running_clients is not None)
 
     @property
-    def follow_editor(self) -> "FollowEditor":
+    def follow_editor(self) -> FollowEditor:
         from akshi_mesh.features.inference.followed.editor import FollowEditor  # loads tomlkit
 
         assert self.follower is not None, "only a running node follows peers"
@@ -87,7 +87,7 @@ class InferenceService:
         return FollowEditor(self.editor, self.follower, self.trust)
 
     @property
-    def transcription(self) -> "TranscriptionEditor":
+    def transcription(self) -> TranscriptionEditor:
         from akshi_mesh.features.inference.transcription.editor import TranscriptionEditor
 
         return TranscriptionEditor(self.editor)
@@ -191,7 +191,7 @@ class InferenceService:
 
 
 async def _open_stream(
-    node: "NodeContext", name: str, service: str, arguments: Mapping[str, Any]
+    node: NodeContext, name: str, service: str, arguments: Mapping[str, Any]
 ) -> LinkStream:
     """Open a stream to the peer with this name or DID. Raises StreamRefused."""
     try:
@@ -203,7 +203,7 @@ async def _open_stream(
     return await node.links.streams.open(peer, service, arguments)
 
 
-def _follower(node: "NodeContext", router: Router, trials: Trials) -> Follower:
+def _follower(node: NodeContext, router: Router, trials: Trials) -> Follower:
     """Create the follower of peers' models. Its `on_change` gives `router` the current routes."""
 
     def name_of(key: bytes) -> str | None:
@@ -227,7 +227,7 @@ def _follower(node: "NodeContext", router: Router, trials: Trials) -> Follower:
     return follower
 
 
-def build(node: "NodeContext") -> InferenceService:
+def build(node: NodeContext) -> InferenceService:
     hidden = (str(node.home.security), str(node.home.database_path))
     router = Router(RouterSpec(), node.secrets, SideProcess(hidden))
     router.open_stream = partial(_open_stream, node)
@@ -278,7 +278,7 @@ def build(node: "NodeContext") -> InferenceService:
     return service
 
 
-def build_offline(node: "StoppedNode") -> InferenceService:
+def build_offline(node: StoppedNode) -> InferenceService:
     """Create the inference service for a stopped node.
 
     The node's secrets are only unlocked when a request to a model provider needs them.

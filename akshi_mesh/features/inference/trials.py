@@ -9,7 +9,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -42,7 +42,6 @@ LIST_MAX: Final = 2_048
 # Anthropic's list has pages of 20 models by default, and of at most 1,000.
 _LIST_PATHS: Final = {"ollama": "/api/tags", "anthropic": "/models?limit=1000"}
 OWNER: Final = "owner"
-RouteT = TypeVar("RouteT")
 
 
 @dataclass(eq=False)
@@ -133,9 +132,9 @@ class Trials:
                 return [
                     plain_name(table["provider"], clean(name[:1_000])) for name in names[:LIST_MAX]
                 ]
-        except (PortRefused, MalformedInput, trio.TooSlowError):
+        except PortRefused, MalformedInput, trio.TooSlowError:
             return []
-        except (LookupError, TypeError, AttributeError):  # an unexpected response format
+        except LookupError, TypeError, AttributeError:  # an unexpected response format
             return []
 
     def _draft(self, table: Mapping[str, Any], key: str | None) -> tuple[RouteSpec, SecretsPort]:
@@ -208,7 +207,7 @@ def read_route(table: Mapping[str, Any], key: str | None) -> RouteConfig:
     return read_table(RouteConfig, table, key)
 
 
-def read_table(kind: type[RouteT], table: Mapping[str, Any], key: str | None) -> RouteT:
+def read_table[RouteT](kind: type[RouteT], table: Mapping[str, Any], key: str | None) -> RouteT:
     """Like `read_route`, for any `kind` of route."""
     report = ProblemReport("route", {}, DiskFiles(Path("/")))
     route = Section(report, ("router", "routes", 0), table).read(kind)

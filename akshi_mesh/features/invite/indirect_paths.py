@@ -22,7 +22,7 @@ TRIED_S: Final = 15.0  # time to start the iroh helper, plus its 10 s relay time
 class Ways:
     """Looks up a running node's brokers and direct peers, and adds brokers from invitations."""
 
-    node: "NodeContext"
+    node: NodeContext
 
     def brokers(self) -> tuple[BrokerUrl, ...]:
         return self.node.config.mesh.brokers

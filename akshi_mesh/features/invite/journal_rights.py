@@ -102,7 +102,7 @@ class LearnedRights(NamedTuple):
 class JoinedJournals:
     """Learns this node's real permissions after a join, and takes its place in each tree."""
 
-    def __init__(self, node: "NodeContext") -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._unsettled: dict[bytes, JoinChoices] = {}  # by invitation, until a join has finished
 
@@ -137,7 +137,7 @@ class JoinedJournals:
         follows = [name for name in named if self._node.trust.store.upstream_of(name) == peer]
         return LearnedRights(tuple(map(str, may)), tuple(filter(None, notes)), tuple(follows))
 
-    async def _settled_link(self, peer: bytes, journals: Sequence[str]) -> "JournalLink | None":
+    async def _settled_link(self, peer: bytes, journals: Sequence[str]) -> JournalLink | None:
         """Return the link to `peer` once it has the terms that followed the join, or None."""
         links = self._node.mesh.journals.sharing.links
         if old_link := links.get(peer):

@@ -84,7 +84,7 @@ operations = Operations("invite")
 
 @operations.changes()
 async def make(
-    invite: "InviteService",
+    invite: InviteService,
     *,
     name: str | None = None,
     allow: Sequence[str] = (),
@@ -124,7 +124,7 @@ async def make(
 
 
 @operations.changes(timeout_s=RELAY_S)
-async def use_relay(invite: "InviteService", url: str) -> Done:
+async def use_relay(invite: InviteService, url: str) -> Done:
     """Connect to an iroh relay and add it to `[mesh] brokers`. Get the owner's consent first."""
     await invite.use_relay(url)
     return {"note": f"this node uses the relay {url}"}
@@ -132,7 +132,7 @@ async def use_relay(invite: "InviteService", url: str) -> Done:
 
 @operations.changes(timeout_s=JOIN_S)
 async def join(
-    invite: "InviteService",
+    invite: InviteService,
     line: str,
     *,
     name: str | None = None,
@@ -169,7 +169,7 @@ async def join(
 
 
 @operations.reads()
-async def list_(invite: "InviteService") -> list[InvitationInfo]:
+async def list_(invite: InviteService) -> list[InvitationInfo]:
     """List invitations, and the nodes that used them.
 
     Example: akshi-node invite list
@@ -179,7 +179,7 @@ async def list_(invite: "InviteService") -> list[InvitationInfo]:
 
 @operations.changes(urgent=True)
 async def undo(
-    invite: "InviteService", invitation_id: Annotated[str, "Invitation ID or ID prefix."]
+    invite: InviteService, invitation_id: Annotated[str, "Invitation ID or ID prefix."]
 ) -> Done:
     """Withdraw an invitation, and the trust that it created.
 

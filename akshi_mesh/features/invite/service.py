@@ -672,7 +672,7 @@ class InviteService:
         )
 
 
-def build(node: "NodeContext") -> InviteService:
+def build(node: NodeContext) -> InviteService:
     service = InviteService(
         node.database,
         node.trust,

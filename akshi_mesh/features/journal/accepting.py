@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 def choose_peer(
     trust: TrustedNodes,
-    mesh: "SyncEngine",
+    mesh: SyncEngine,
     journal: str,
     wanted: bytes | None,
     *,
@@ -59,7 +59,7 @@ def give_right(trust: TrustedNodes, peer: bytes, right: Right) -> None:
     trust.add(str(Did(peer)), allow=[str(right)], as_member=as_member)
 
 
-def still_relayed(trust: TrustedNodes, mesh: "SyncEngine", journal: str, writer: bytes) -> str:
+def still_relayed(trust: TrustedNodes, mesh: SyncEngine, journal: str, writer: bytes) -> str:
     """Return a clause that names the peers through which `writer`'s entries arrive, or ""."""
     may_relay = mesh.journals.peers.may_relay
     names = [
@@ -73,5 +73,5 @@ def still_relayed(trust: TrustedNodes, mesh: "SyncEngine", journal: str, writer:
     )
 
 
-def _known(trust: TrustedNodes, mesh: "SyncEngine") -> list[bytes]:
+def _known(trust: TrustedNodes, mesh: SyncEngine) -> list[bytes]:
     return sorted({*mesh.journals.peers.announced(), *(entry.public_key for entry in trust.store)})

@@ -21,18 +21,18 @@ COPIES_SHOWN: Final = 5  # a thief can copy one ID any number of times
 ID_CHARS: Final = 32
 
 
-def require_journal(journals: "JournalService", journal: str) -> None:
+def require_journal(journals: JournalService, journal: str) -> None:
     if check_name(journal) not in JournalView(journals.database).journals():
         raise NotFound(f"no journal {journal!r} on this node", hint="akshi-node journal list")
 
 
-async def find_node(journals: "JournalService", journal: str, who: str) -> bytes:
+async def find_node(journals: JournalService, journal: str, who: str) -> bytes:
     """Resolve a name or DID, even of a node that is not trusted. An agent stands for its node."""
     require_journal(journals, journal)
     return await find_writer(journals, [journal], who)
 
 
-async def find_writer(journals: "JournalService", names: Sequence[str], who: str) -> bytes:
+async def find_writer(journals: JournalService, names: Sequence[str], who: str) -> bytes:
     """Like `find_node`, for a writer of any of the journals `names`."""
     try:
         return find_in_trees(journals, who)

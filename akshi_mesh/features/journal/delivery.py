@@ -65,11 +65,11 @@ class JournalDelivery:
 
     def __init__(
         self,
-        mesh: "SyncEngine",
+        mesh: SyncEngine,
         trust: TrustedNodes,
-        links: "Links",
+        links: Links,
         keeper_tags: Callable[[str], Collection[str]],
-        files: "FilesProvider",
+        files: FilesProvider,
     ) -> None:
         self._files = files
         self._mesh = mesh

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 class DiscardedWrites:
     """Answers for the entries that this node and its agents wrote."""
 
-    def __init__(self, mesh: "SyncEngine") -> None:
+    def __init__(self, mesh: SyncEngine) -> None:
         self._mesh = mesh
         self._store = mesh.journals.store
         self._db = self._store.database

@@ -65,7 +65,7 @@ class JournalEraser:
     trust: TrustedNodes
     database_path: Path
     ask: Callable[[Callable[[JournalReader], Any]], Awaitable[Any]]  # see `JournalService.ask`
-    keepers: "Keepers | None" = None
+    keepers: Keepers | None = None
     check_erasure: Callable[[str], None] = lambda _journal: None  # see `ReadOnlyJournals`
 
     def __post_init__(self) -> None:

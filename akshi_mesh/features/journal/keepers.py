@@ -173,8 +173,8 @@ class Keepers:
 
     policy: KeeperPolicy
     _: KW_ONLY
-    mesh: "SyncEngine"
-    links: "Links"
+    mesh: SyncEngine
+    links: Links
     database: Database
     trust: TrustedNodes
     members_with: Callable[[str], Awaitable[Sequence[Member]]]  # returns the nodes with a tag

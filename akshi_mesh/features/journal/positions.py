@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 class TreePositions:
     """This node's place in the tree of each journal. For `side_of`, see `InviteProvider`."""
 
-    mesh: "SyncEngine"
+    mesh: SyncEngine
     trust: TrustedNodes
     side_of: Callable[[bytes], Literal["above", "below"] | None]
 

@@ -29,7 +29,7 @@ NAMED_MAX: Final = 3  # peers that one message names
 class ReadOnlyJournals:
     """Answers from the stored marks, so the peers need not be connected."""
 
-    mesh: "SyncEngine"
+    mesh: SyncEngine
     trust: TrustedNodes
 
     def sharers(self, journal: str) -> list[bytes]:

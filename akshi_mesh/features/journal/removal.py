@@ -44,7 +44,7 @@ TIME_EXAMPLES: Final = "2027-01-04T20:30 or 3h"
 class WriterRemover:
     """Serves `trust remove --undo-after` on a running node."""
 
-    journals: "JournalService"
+    journals: JournalService
 
     def __post_init__(self) -> None:
         self._mesh = self.journals.eraser.mesh
@@ -79,7 +79,7 @@ class WriterRemover:
 
     async def _plan(
         self, who: str, after_ms: int | None, entry: str | None
-    ) -> tuple[WriterRemoval, list["Removal"]]:
+    ) -> tuple[WriterRemoval, list[Removal]]:
         """Plan the removal for each journal in which this node may decide about `who`."""
         if (after_ms is None) == (entry is None):
             raise BadRequest("expected either a time or an entry")
@@ -122,7 +122,7 @@ class WriterRemover:
         places = " or ".join(map(self._name_of, above)) or "the node that invited it"
         return Denied(f"{name} is not below this node; run this on {places}")
 
-    def _describe(self, removals: Sequence["Removal"]) -> WriterRemoval:
+    def _describe(self, removals: Sequence[Removal]) -> WriterRemoval:
         node = removals[0].node
         undone = tuple(
             UndoneWrites(

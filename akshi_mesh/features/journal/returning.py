@@ -20,7 +20,7 @@ COMPARE_PAUSE_S: Final = 0.5
 class ReturningEntries:
     """A peer has returned all that it has once its digest has matched this node's."""
 
-    service: "JournalService"
+    service: JournalService
     mesh: SyncEngine
 
     async def wait(self, journals: Sequence[str]) -> str:

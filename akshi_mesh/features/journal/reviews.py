@@ -78,7 +78,7 @@ class PlaceList:
 
     def part(self, start: int, count: int) -> list[EntryPlace]:
         span = slice(start, start + count)
-        return list(map(EntryPlace, self.logs[span], self._indexes[span]))
+        return list(map(EntryPlace, self.logs[span], self._indexes[span], strict=False))
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +94,7 @@ class KeptReview:
 class ErasureReviews:
     """Serves `journal erase` with `--everywhere`, `--from` or `--refused` on a running node."""
 
-    journals: "JournalService"
+    journals: JournalService
     _kept: dict[str, KeptReview] = field(default_factory=dict, init=False)
 
     def __post_init__(self) -> None:

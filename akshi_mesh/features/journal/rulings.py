@@ -13,9 +13,7 @@ if TYPE_CHECKING:
     from sync.journal.engine import JournalEngine
 
 
-def waiting_rulings(
-    engine: "JournalEngine", journal: str, signer: bytes
-) -> dict[EntryPlace, Ruling]:
+def waiting_rulings(engine: JournalEngine, journal: str, signer: bytes) -> dict[EntryPlace, Ruling]:
     """Return the rulings of `signer` that are not adopted here, and would change something."""
 
     def is_done(ruling: Ruling) -> bool:

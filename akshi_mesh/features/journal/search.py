@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, closing, nullcontext
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 
 import structlog
 import trio
@@ -39,7 +39,6 @@ FRESH_S: Final = 0.25  # how long a search indexes new entries at a time
 WAIT_S: Final = 20.0  # how long it does so in all; less than an agent's default time limit
 FIND_S: Final = 5.0  # the time limit of a search
 ERROR_PAUSE_S: Final = 10.0
-AnswerT = TypeVar("AnswerT")
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,7 +196,7 @@ class JournalSearch:
 
         return await self.ask(ask)
 
-    async def ask(self, ask: Callable[[Database], AnswerT]) -> AnswerT:
+    async def ask[AnswerT](self, ask: Callable[[Database], AnswerT]) -> AnswerT:
         """Run `ask` in a thread with its own connection; cancelling interrupts the query.
 
         Raises:

@@ -35,7 +35,7 @@ from akshi_mesh.features.journal.record_use import (
     has_used_records,
     holds_records,
 )
-from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
+from akshi_mesh.features.journal.search import JournalSearch, SearchResult
 from akshi_mesh.features.journal.shares import shares_by_journal
 from akshi_mesh.features.journal.sharing import JournalSharing
 from akshi_mesh.features.journal.tables import TABLES
@@ -82,11 +82,11 @@ class EntryFiles(Protocol):
         self,
         caller: Caller,
         journal: str,
-        entry: "NewEntry",
+        entry: NewEntry,
         *,
         sources: Sequence[FileSource],
         key: str | None,
-    ) -> "Written":
+    ) -> Written:
         """Write a plain entry with the caller's uploads."""
 
 
@@ -102,12 +102,12 @@ class JournalService:
     clock: Callable[[], Moment]
     name_of: Callable[[bytes], str]  # returns the name of a node, in any thread
     trusted: Callable[[], TrustStore] = TrustStore  # returns the trust file
-    keepers: "Keepers | None" = None  # None if the node is stopped
-    mesh: "SyncEngine | None" = None  # the engine of a running node, which writes entries
+    keepers: Keepers | None = None  # None if the node is stopped
+    mesh: SyncEngine | None = None  # the engine of a running node, which writes entries
     trust: TrustedNodes | None = None  # None if the node is stopped
-    trimmer: "JournalTrimmer | None" = None  # None if the node is stopped
-    gaps: "JournalGaps | None" = None  # None if the node is stopped
-    followers: "JournalFollowers | None" = None  # None if the node is stopped
+    trimmer: JournalTrimmer | None = None  # None if the node is stopped
+    gaps: JournalGaps | None = None  # None if the node is stopped
+    followers: JournalFollowers | None = None  # None if the node is stopped
     read_only: ReadOnlyJournals | None = None  # None if the node is stopped
     encoder: Encoder | None = None
     quota_mb: int = QUOTA_MB_DEFAULT
@@ -117,12 +117,12 @@ class JournalService:
     read_notices: Callable[[str], list[Note]] = lambda _journal: []
     unshared: UnsharedJournals | None = None  # None if the node is stopped
     sharing: JournalSharing = field(init=False)  # only set on a running node
-    positions: "TreePositions" = field(init=False)  # only set on a running node
+    positions: TreePositions = field(init=False)  # only set on a running node
     device_name: Callable[[bytes], str | None] = field(init=False)  # only set on a running node
-    eraser: "JournalEraser" = field(init=False)  # only set on a running node
-    decisions: "DifferenceDecisions" = field(init=False)  # only set on a running node
-    build_delivery: "Callable[[], JournalDelivery]" = field(init=False)  # likewise
-    files: "EntryFiles" = field(init=False)  # set by the feature `files`, on a running node
+    eraser: JournalEraser = field(init=False)  # only set on a running node
+    decisions: DifferenceDecisions = field(init=False)  # only set on a running node
+    build_delivery: Callable[[], JournalDelivery] = field(init=False)  # likewise
+    files: EntryFiles = field(init=False)  # set by the feature `files`, on a running node
     _last_search: tuple[object, SearchResult] = field(
         default=(None, SearchResult([], 0)), init=False
     )
@@ -167,7 +167,7 @@ class JournalService:
         """
         return nullcontext() if client is None else self._turns.setdefault(client, trio.Lock())
 
-    async def ask(self, question: Callable[[JournalReader], AnswerT]) -> AnswerT:
+    async def ask[AnswerT](self, question: Callable[[JournalReader], AnswerT]) -> AnswerT:
         """Run the query function `question` in a thread with its own database connection."""
         now_ms = self.clock().wall_ms  # read here, since the clock needs the event loop
         redaction = self.journal_search.redaction()
@@ -316,7 +316,7 @@ class JournalService:
         return RefetchedJournal(journal, entries, missing, str(keep or ""))
 
     @cached_property
-    def writes(self) -> "JournalWrites":
+    def writes(self) -> JournalWrites:
         from akshi_mesh.features.journal.writes import JournalWrites  # loads the engines
 
         assert self.mesh is not None, "the node runs"
@@ -330,19 +330,19 @@ class JournalService:
         )
 
     @cached_property
-    def reviews(self) -> "ErasureReviews":
+    def reviews(self) -> ErasureReviews:
         from akshi_mesh.features.journal.reviews import ErasureReviews  # loads the engines
 
         return ErasureReviews(self)
 
     @cached_property
-    def remover(self) -> "WriterRemover":
+    def remover(self) -> WriterRemover:
         from akshi_mesh.features.journal.removal import WriterRemover  # loads the engines
 
         return WriterRemover(self)
 
     @cached_property
-    def delivery(self) -> "JournalDelivery":
+    def delivery(self) -> JournalDelivery:
         return self.build_delivery()
 
     def append(
@@ -374,7 +374,7 @@ class JournalService:
         caller: Caller = OWNER,
         key: str | None = None,
         finished_key: str | None = None,
-    ) -> "Written":
+    ) -> Written:
         """Write entries as this node in one transaction."""
         from akshi_mesh.features.journal.writes import NewEntry
 
@@ -559,7 +559,7 @@ class JournalService:
         return str(me) if not trust or any(map(trust.has_entry, peers)) else as_grantee(trust, me)
 
 
-def build_offline(node: "StoppedNode") -> JournalService:
+def build_offline(node: StoppedNode) -> JournalService:
     """Create the journal service for a stopped node. It does not compute embeddings."""
     database = node.database
     cache = node.home.cache_path

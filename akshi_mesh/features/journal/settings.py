@@ -24,7 +24,7 @@ async def write_settings(
         OperatorError: The result is invalid, or the node rejected it. The file is unchanged.
     """
 
-    def write() -> "ConfigEdit":
+    def write() -> ConfigEdit:
         with changing(path) as edit:
             names = [table.name for table in edit.check().journals]
             if journal in names:

@@ -36,11 +36,11 @@ class JournalSharing:
     """Changes who may read and write the journals of a running node."""
 
     database: Database
-    mesh: "SyncEngine"
+    mesh: SyncEngine
     trust: TrustedNodes
-    keepers: "Keepers"
+    keepers: Keepers
     read_only: ReadOnlyJournals
-    positions: "TreePositions"
+    positions: TreePositions
     is_metered: Callable[[], bool]
     scopes: Callable[[], Mapping[str, Scope | None]]
     shares: Callable[[], Mapping[str, list[JournalShare]]]

@@ -23,7 +23,7 @@ def name_in_trees(database: SqlConnection, name: str, node: bytes) -> str:
     return (name.startswith("did:") and TreeView(database).path_of(None, node)) or name
 
 
-def find_in_trees(journals: "JournalService", who: str) -> bytes:
+def find_in_trees(journals: JournalService, who: str) -> bytes:
     """Resolve a DID, a name, a path or the end of a path. An agent stands for its node.
 
     Raises:

@@ -26,7 +26,7 @@ STOPPED_MAX: Final = 1_024  # differences that a read of a stopped node examines
 
 
 def running_notices(
-    engine: "JournalEngine", journal: str, name_of: Callable[[bytes], str]
+    engine: JournalEngine, journal: str, name_of: Callable[[bytes], str]
 ) -> list[Note]:
     """Return the notices for a read of `journal` on a running node."""
     table = engine.store.differences
@@ -131,7 +131,7 @@ class RefusedAuthors:
     Unlike a difference, a refusal is also known with a peer that sends no tally.
     """
 
-    def __init__(self, mesh: "SyncEngine", journal: str) -> None:
+    def __init__(self, mesh: SyncEngine, journal: str) -> None:
         self._engine = mesh.journals
         self._journal = journal
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.retention import JournalTrimmer
 
 
-def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
+def build(node: NodeContext, policy: KeeperPolicy) -> JournalService:
     from akshi_mesh.features.journal.decisions import DifferenceDecisions
     from akshi_mesh.features.journal.purging import JournalPurger
     from akshi_mesh.features.journal.retention import JournalTrimmer  # loads the engines
@@ -94,7 +94,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
     return service
 
 
-def _author_name(node: "NodeContext", public_key: bytes) -> str:
+def _author_name(node: NodeContext, public_key: bytes) -> str:
     """Return the display name of the node or local agent that has `public_key`."""
     for name, key in node.agent_keys.items():
         if key.public_key == public_key:
@@ -102,7 +102,7 @@ def _author_name(node: "NodeContext", public_key: bytes) -> str:
     return "self" if public_key == node.me else node.trust.store.name_of(public_key)
 
 
-def _build_gaps(node: "NodeContext", trimmer: "JournalTrimmer") -> "JournalGaps":
+def _build_gaps(node: NodeContext, trimmer: JournalTrimmer) -> JournalGaps:
     from akshi_mesh.features.journal.gaps import JournalGaps
 
     support = node.mesh.support
@@ -114,7 +114,7 @@ def _build_gaps(node: "NodeContext", trimmer: "JournalTrimmer") -> "JournalGaps"
     return gaps
 
 
-def _build_eraser(node: "NodeContext", service: JournalService, keepers: "Keepers") -> None:
+def _build_eraser(node: NodeContext, service: JournalService, keepers: Keepers) -> None:
     from akshi_mesh.features.journal.erasing import JournalEraser
 
     path = node.home.database_path
@@ -122,13 +122,13 @@ def _build_eraser(node: "NodeContext", service: JournalService, keepers: "Keeper
     service.eraser = JournalEraser(node.mesh, node.trust, path, service.ask, keepers, check)
 
 
-def _build_delivery(node: "NodeContext", policy: "KeeperPolicy") -> "JournalDelivery":
+def _build_delivery(node: NodeContext, policy: KeeperPolicy) -> JournalDelivery:
     from akshi_mesh.features.journal.delivery import JournalDelivery
 
     return JournalDelivery(node.mesh, node.trust, node.links, policy.tags, node.files)
 
 
-def _build_followers(node: "NodeContext", service: JournalService) -> None:
+def _build_followers(node: NodeContext, service: JournalService) -> None:
     from akshi_mesh.features.journal.following import JournalFollowers  # loads the transport
 
     service.read_notices = partial(running_notices, node.mesh.journals, name_of=node.name_of)
@@ -143,7 +143,7 @@ def _build_followers(node: "NodeContext", service: JournalService) -> None:
     node.mesh.journals.tallies.on_change.fill(node.router.changed)
 
 
-def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepers") -> None:
+def _build_sharing(node: NodeContext, service: JournalService, keepers: Keepers) -> None:
     from akshi_mesh.features.journal.device_shares import DeviceShares  # loads the engines
     from akshi_mesh.features.journal.positions import TreePositions
 
@@ -176,7 +176,7 @@ def _build_sharing(node: "NodeContext", service: JournalService, keepers: "Keepe
     _build_unshared(node, service, keepers.policy)
 
 
-def _build_unshared(node: "NodeContext", service: JournalService, policy: "KeeperPolicy") -> None:
+def _build_unshared(node: NodeContext, service: JournalService, policy: KeeperPolicy) -> None:
     engine = node.mesh.journals
 
     def shared() -> set[str]:
@@ -194,7 +194,7 @@ def _build_unshared(node: "NodeContext", service: JournalService, policy: "Keepe
     node.follow(lambda _config: unshared.forget_decided(), after_agents=True)
 
 
-def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
+def _build_keepers(node: NodeContext, policy: KeeperPolicy) -> Keepers:
     from akshi_mesh.features.journal.keepers import Keepers
 
     keepers = Keepers(

@@ -42,7 +42,7 @@ class JournalWrites:
     def __init__(
         self,
         database: Database,
-        mesh: "SyncEngine",
+        mesh: SyncEngine,
         clock: Callable[[], Moment],
         quota_mb: int = QUOTA_MB_DEFAULT,
         started_s: float | None = None,

@@ -48,7 +48,7 @@ operations = Operations("mail")
 
 
 @operations.reads()
-async def status(mail: "MailService") -> MailStatus:
+async def status(mail: MailService) -> MailStatus:
     """Show this node's mailboxes and any unposted mail.
 
     Once all outgoing mail is posted to a broker, this node can safely go offline.

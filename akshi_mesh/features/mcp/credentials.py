@@ -40,13 +40,13 @@ class Credentials:
                 values[login.name, "proxy"] = login.value
         return cls(values, refusal)
 
-    def why_withdrawn(self, before: "Credentials") -> str:
+    def why_withdrawn(self, before: Credentials) -> str:
         """Return why a secret in `before` may no longer be used, or "" if all of them may."""
         for name, _ in before.values.keys() - self.values.keys():
             return self.refusal or f"secret {name!r} was removed or revoked"
         return ""
 
-    def changed_since(self, before: "Credentials") -> set[str]:
+    def changed_since(self, before: Credentials) -> set[str]:
         """Return the names of the secrets that are new, or have another value than in `before`."""
         return {name for (name, _), _ in self.values.items() - before.values.items()}
 

@@ -120,7 +120,7 @@ class Endpoint:
     def _joined(self, reference: str) -> Url | None:
         try:
             return Url.parse(urljoin(str(self._url), reference))
-        except (MalformedInput, ValueError):
+        except MalformedInput, ValueError:
             return None
 
 

@@ -180,9 +180,7 @@ class RemoteServer:
                 raise NotServed(why) from refused
             await self._post(body, headers, answer)
 
-    async def _post(
-        self, body: bytes, headers: Mapping[str, str], answer: "_ResponseReader"
-    ) -> None:
+    async def _post(self, body: bytes, headers: Mapping[str, str], answer: _ResponseReader) -> None:
         context = RequestContext()
         post_to = self._post_to
         try:
@@ -273,7 +271,7 @@ class RemoteServer:
                 await self._read(stream, events)
             except RequestFailed as failure:
                 stream.error = failure.why
-            except (AkshiError, LineTooLong):
+            except AkshiError, LineTooLong:
                 pass  # a request will hit the same error and report it
             stream.has_begun.set()
             if stream.is_legacy and self._post_to is not None:

@@ -179,7 +179,7 @@ operations = Operations("mcp")
 
 
 @operations.reads()
-async def list_(mcp: "McpService") -> list[McpServerInfo]:
+async def list_(mcp: McpService) -> list[McpServerInfo]:
     """List all MCP servers, their state, and tools to approve.
 
     Example: akshi-node mcp list
@@ -205,7 +205,7 @@ async def list_(mcp: "McpService") -> list[McpServerInfo]:
 
 @operations.changes(timeout_s=INSTALL_S)
 async def add(
-    mcp: "McpService",
+    mcp: McpService,
     agent: str,
     server: str,
     recipe: str,
@@ -246,7 +246,7 @@ async def add(
 
 
 @operations.changes(timeout_s=PATIENT_S)
-async def give(mcp: "McpService", agent: str, server: str, other: str) -> Done:
+async def give(mcp: McpService, agent: str, server: str, other: str) -> Done:
     """Copy a server to another agent.
 
     The copy has the same permissions and approved tools.
@@ -258,7 +258,7 @@ async def give(mcp: "McpService", agent: str, server: str, other: str) -> Done:
 
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True)
-async def remove(mcp: "McpService", agent: str, server: str) -> Done:
+async def remove(mcp: McpService, agent: str, server: str) -> Done:
     """Remove a server, and delete its package and secrets."""
     from akshi_mesh.features.mcp.adding import steps
 
@@ -267,7 +267,7 @@ async def remove(mcp: "McpService", agent: str, server: str) -> Done:
 
 
 @operations.changes(timeout_s=PATIENT_S)
-async def look(mcp: "McpService", agent: str, server: str) -> list[McpToolInfo]:
+async def look(mcp: McpService, agent: str, server: str) -> list[McpToolInfo]:
     """Start a server if necessary, and list its current tools."""
     try:
         await mcp.look(mcp.find(agent, server))
@@ -278,7 +278,7 @@ async def look(mcp: "McpService", agent: str, server: str) -> list[McpToolInfo]:
 
 @operations.changes(offline=True, timeout_s=PATIENT_S)
 async def try_url(
-    mcp: "McpService",
+    mcp: McpService,
     agent: str,
     server: str,
     *,
@@ -296,7 +296,7 @@ async def try_url(
 
 
 @operations.reads()
-async def show(mcp: "McpService", agent: str, server: str, tool: str) -> McpToolInfo:
+async def show(mcp: McpService, agent: str, server: str, tool: str) -> McpToolInfo:
     """Show the definition of a tool as it was last seen."""
     mcp.find(agent, server)
     return mcp.pins.row(agent, server, tool).info
@@ -304,7 +304,7 @@ async def show(mcp: "McpService", agent: str, server: str, tool: str) -> McpTool
 
 @operations.changes(offline=True)
 async def pin(
-    mcp: "McpService", agent: str, server: str, definitions: list[str], *, reads: list[str]
+    mcp: McpService, agent: str, server: str, definitions: list[str], *, reads: list[str]
 ) -> list[McpToolInfo]:
     """Replace a server's approved tools with `definitions`. `reads` lists the read-only ones."""
     mcp.pins.replace_all(agent, server, definitions, reads=reads)
@@ -316,7 +316,7 @@ async def pin(
 
 
 @operations.changes(offline=True)  # a home that never ran has no tables yet
-async def tools(mcp: "McpService", agent: str, server: str) -> list[McpToolInfo]:
+async def tools(mcp: McpService, agent: str, server: str) -> list[McpToolInfo]:
     """List the tools of a server as they were last seen."""
     mcp.find(agent, server)
     return [row.info for row in mcp.pins.rows(agent, server)]
@@ -324,7 +324,7 @@ async def tools(mcp: "McpService", agent: str, server: str) -> list[McpToolInfo]
 
 @operations.changes(offline=True)
 async def confirm_reads(
-    mcp: "McpService", agent: str, server: str, tools: list[str], *, pins: list[bytes]
+    mcp: McpService, agent: str, server: str, tools: list[str], *, pins: list[bytes]
 ) -> list[McpToolInfo]:
     """Mark exactly these tools as read-only. `pins` contains each definition's hash."""
     mcp.find(agent, server)
@@ -338,7 +338,7 @@ async def confirm_reads(
 
 
 @operations.changes()
-async def approve(mcp: "McpService", agent: str, server: str, tool: str, pin: bytes) -> McpToolInfo:
+async def approve(mcp: McpService, agent: str, server: str, tool: str, pin: bytes) -> McpToolInfo:
     """Approve the definition that has the hash `pin`, if the server still offers it."""
     found = mcp.find(agent, server)
     approved = mcp.pins.approve(agent, server, tool, pin)
@@ -347,14 +347,14 @@ async def approve(mcp: "McpService", agent: str, server: str, tool: str, pin: by
 
 
 @operations.reads()
-async def begin_login(mcp: "McpService", agent: str, server: str) -> LoginTarget:
+async def begin_login(mcp: McpService, agent: str, server: str) -> LoginTarget:
     """Return what a program needs to sign in to a remote server with OAuth."""
     return mcp.login_of(mcp.find(agent, server)).target
 
 
 @operations.changes(timeout_s=PATIENT_S)
 async def ask_issuer(
-    mcp: "McpService",
+    mcp: McpService,
     agent: str,
     server: str,
     *,
@@ -379,7 +379,7 @@ async def ask_issuer(
 
 @operations.changes(timeout_s=PATIENT_S)
 async def finish_login(
-    mcp: "McpService", agent: str, server: str, client: OAuthClient, tokens: OAuthTokens
+    mcp: McpService, agent: str, server: str, client: OAuthClient, tokens: OAuthTokens
 ) -> None:
     """Store a login's tokens in the vault. The node refreshes them from then on."""
     found = mcp.find(agent, server)

@@ -19,7 +19,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import AbstractContextManager, AsyncExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 import structlog
 import trio
@@ -89,7 +89,6 @@ BACKOFF_S: Final = (0.5, 60.0)  # initial and maximum delay after a failure
 REFUSED_MAX: Final = 20  # refused tools logged per listing
 STABLE_S: Final = 60.0  # a server that ran this long is not in a crash loop
 LACKS_S: Final = 30.0  # how long after its backoff a failed server still counts as missing
-AnswerT = TypeVar("AnswerT")
 
 
 @dataclass(slots=True, eq=False)
@@ -456,7 +455,7 @@ class McpService:
             raise ActFailed(FaultCode.NOT_ALLOWED, f"agent {agent} has no mcp server {name}")
         return server
 
-    async def _watched(
+    async def _watched[AnswerT](
         self,
         server: Server,
         call: Callable[[], Awaitable[AnswerT]],

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import trio
 
@@ -21,9 +21,6 @@ from akshi_mesh.process.home import Home
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
-
-P = ParamSpec("P")
-ResultT = TypeVar("ResultT")
 
 
 @dataclass(slots=True)
@@ -69,7 +66,7 @@ class Dialog:
 class BlockingCall(Protocol):
     """Calls a node operation and blocks until it returns."""
 
-    def __call__(
+    def __call__[**P, ResultT](
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT: ...
 
@@ -98,11 +95,11 @@ class NodeSetup:
     The functions block, so they run in a worker thread, one at a time.
     """
 
-    def __init__(self, node: "NodeContext") -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._one_at_a_time = trio.Lock()
 
-    async def __call__(self, work: Callable[[ServerSetup], ResultT]) -> ResultT:
+    async def __call__[ResultT](self, work: Callable[[ServerSetup], ResultT]) -> ResultT:
         node = self._node
 
         def call(operation: Operation[..., Any], /, *args: Any, **kwargs: Any) -> Any:

@@ -299,7 +299,7 @@ async def _read_chunk(stream: trio.abc.ReceiveStream) -> bytes:
     await settle()
     try:
         return bytes(await stream.receive_some(_READ_BYTES))
-    except (trio.BrokenResourceError, trio.ClosedResourceError):
+    except trio.BrokenResourceError, trio.ClosedResourceError:
         return b""
 
 

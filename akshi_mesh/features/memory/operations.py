@@ -64,7 +64,7 @@ operations = Operations("memory")
 
 @operations.reads(offline=True)
 async def list_(
-    memory: "FactKeeper", *, agent: Annotated[str | None, "Only this agent's facts."] = None
+    memory: FactKeeper, *, agent: Annotated[str | None, "Only this agent's facts."] = None
 ) -> list[StoredFact]:
     """List the stored facts, oldest first.
 
@@ -75,7 +75,7 @@ async def list_(
 
 @operations.changes(offline=True, urgent=True, erases=True)
 async def remove(
-    memory: "FactKeeper", fact_id: Annotated[int, Argument("ID", help="From `memory list`.")]
+    memory: FactKeeper, fact_id: Annotated[int, Argument("ID", help="From `memory list`.")]
 ) -> StoredFact:
     """Delete one fact.
 
@@ -86,7 +86,7 @@ async def remove(
 
 @operations.changes(offline=True, urgent=True)
 async def mark(
-    memory: "FactKeeper",
+    memory: FactKeeper,
     fact_id: Annotated[int, Argument("ID", help="From `memory list`.")],
     kind: Annotated[Literal["private", "ordinary"], Argument("KIND", help="private or ordinary.")],
 ) -> StoredFact:
@@ -98,7 +98,7 @@ async def mark(
 
 
 @operations.changes(offline=True, urgent=True, erases=True)
-async def clear(memory: "FactKeeper", agent: str) -> list[StoredFact]:
+async def clear(memory: FactKeeper, agent: str) -> list[StoredFact]:
     """Delete all of an agent's facts, for every sender.
 
     Example: akshi-node memory clear assistant
@@ -108,7 +108,7 @@ async def clear(memory: "FactKeeper", agent: str) -> list[StoredFact]:
 
 @operations.changes()
 async def add_copied(
-    memory: "FactKeeper", agent: str, device: bytes, fact: CopiedFact, *, is_preview: bool
+    memory: FactKeeper, agent: str, device: bytes, fact: CopiedFact, *, is_preview: bool
 ) -> AddOutcome:
     """Add a fact from a copy of `device`. With `is_preview`, only return what would happen."""
     return memory.add_copied(agent, device, fact, is_preview=is_preview)

@@ -11,6 +11,6 @@ operations = Operations("metrics")
 
 
 @operations.reads(for_clients=True)
-async def read(metrics: "MetricsService") -> str:
+async def read(metrics: MetricsService) -> str:
     """Return this node's metrics in the Prometheus text format."""
     return metrics.text()

@@ -29,7 +29,7 @@ CLOCK_MS_MIN = 1_790_000_000_000
 TIME_FORMAT = "%Y-%m-%d %H:%M:%S %Z"
 
 
-def examined(home: "Home", config: "Config", *, at_ms: int) -> "MachineReport":
+def examined(home: Home, config: Config, *, at_ms: int) -> MachineReport:
     """Check the machine's sandbox support, the node's home directory and its configuration.
 
     `at_ms` is the timestamp for the returned report. This blocks for about 50 ms.
@@ -51,8 +51,8 @@ def examined(home: "Home", config: "Config", *, at_ms: int) -> "MachineReport":
 
 
 def isolation_at_start(
-    config: "Config", host: "HostReport", *, may_boot: bool = False
-) -> "list[IsolationInfo]":
+    config: Config, host: HostReport, *, may_boot: bool = False
+) -> list[IsolationInfo]:
     """Return the isolation available for WebAssembly components, native programs and microVMs.
 
     A test microVM boots only if `may_boot` is true.
@@ -62,7 +62,7 @@ def isolation_at_start(
     return [_components(config, host), programs, microvms]
 
 
-def check_program() -> "Iterator[Finding]":
+def check_program() -> Iterator[Finding]:
     from importlib import metadata  # loads 40 modules
 
     from sandbox.rules.links import detector_fault
@@ -74,12 +74,12 @@ def check_program() -> "Iterator[Finding]":
         yield failed("link detection", why, "reinstall Akshi in its clone: pipx install --force .")
 
 
-def check_config(config: "Config") -> "Finding":
+def check_config(config: Config) -> Finding:
     notes = f", {len(config.notes)} note(s): akshi-node config check" if config.notes else ""
     return passed("configuration", (config.source or "none, all defaults") + notes)
 
 
-def check_home(home: "Home") -> "Iterator[Finding]":
+def check_home(home: Home) -> Iterator[Finding]:
     from akshi_mesh.process.home import did_of
     from identity.files import load_trust
 
@@ -100,14 +100,14 @@ def check_home(home: "Home") -> "Iterator[Finding]":
         yield failed("writable", f"{home.path} is read-only", "make the home writable")
 
 
-def _clock() -> "Finding":
+def _clock() -> Finding:
     now_ms = time.time_ns() // 1_000_000
     if now_ms < CLOCK_MS_MIN:
         return failed("clock", "the system time is too far in the past", "set the clock")
     return passed("clock", time.strftime(TIME_FORMAT))
 
 
-def _control_group() -> "Iterator[Finding]":
+def _control_group() -> Iterator[Finding]:
     """Report whether this process can create a cgroup for each agent with a workspace."""
     from sandbox.jail.group import own_unit
     from sandbox.kernel import libc
@@ -124,7 +124,7 @@ def _control_group() -> "Iterator[Finding]":
     yield passed("control group", why)
 
 
-def check_host(host: "HostReport") -> "Finding":
+def check_host(host: HostReport) -> Finding:
     spaces = "yes" if host.user_namespaces else "no"
     if host.programs.level == "full" and not host.user_namespaces:
         spaces = "only for root"
@@ -135,14 +135,14 @@ def check_host(host: "HostReport") -> "Finding":
     )
 
 
-def check_advisories(home: "Home", config: "Config | None") -> "Iterator[Finding]":
+def check_advisories(home: Home, config: Config | None) -> Iterator[Finding]:
     from akshi_mesh.process.advisories import doctor_finding, engine_finding
 
     yield engine_finding()
     yield doctor_finding(home, config.agents if config else ())
 
 
-def check_files() -> "Iterator[Finding]":
+def check_files() -> Iterator[Finding]:
     """Yield a failure if openat2, which agents' file access depends on, is unavailable."""
     from sandbox.kernel import libc
 
@@ -151,7 +151,7 @@ def check_files() -> "Iterator[Finding]":
         yield failed("files", why, "under systemd, regenerate the unit: akshi-node service install")
 
 
-def _components(config: "Config", host: "HostReport") -> "IsolationInfo":
+def _components(config: Config, host: HostReport) -> IsolationInfo:
     """Return the isolation available for WebAssembly components (tier 1)."""
     from sandbox.errors import JailMissing
     from sandbox.kernel import libc
@@ -190,7 +190,7 @@ def _components(config: "Config", host: "HostReport") -> "IsolationInfo":
     }
 
 
-def _programs(agents: "Sequence[AgentSpec]", host: "HostReport") -> "IsolationInfo":
+def _programs(agents: Sequence[AgentSpec], host: HostReport) -> IsolationInfo:
     """Return the isolation available for native programs (tier 2), and whether `agents` can run."""
     from sandbox.runtimes.obstacles import DEVELOP_WITHOUT_JAIL
 
@@ -221,7 +221,7 @@ def _verdict(tier: int, *, works: bool, is_needed: bool) -> str:
     return f"tier {tier} is not available, and no agent needs it"
 
 
-def _microvms(config: "Config", programs: "IsolationInfo", *, may_boot: bool) -> "IsolationInfo":
+def _microvms(config: Config, programs: IsolationInfo, *, may_boot: bool) -> IsolationInfo:
     """Return the isolation available for microVMs (tier 3).
 
     A test VM is booted only if `may_boot` is true and some agent uses tier 3.
@@ -247,7 +247,7 @@ def _microvms(config: "Config", programs: "IsolationInfo", *, may_boot: bool) ->
     }
 
 
-def run_check(what: str, check: Callable[[], str]) -> "Finding":
+def run_check(what: str, check: Callable[[], str]) -> Finding:
     try:
         return passed(what, check())
     except (OperatorError, OSError, AkshiError) as failure:

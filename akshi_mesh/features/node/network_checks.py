@@ -17,7 +17,7 @@ _ANOTHER: Final = "akshi-node run --detach --listen HOST:PORT --keep"
 _NEWER_BROKER: Final = "install nats-server 2.11.14, 2.12.5 or newer; see docs/reference/mesh.md"
 
 
-def port_finding(host: str, port: int) -> "Finding":
+def port_finding(host: str, port: int) -> Finding:
     """Check whether the node could bind this address."""
     from akshi_mesh.transport.address import Address
 
@@ -42,14 +42,14 @@ def port_finding(host: str, port: int) -> "Finding":
     return passed("port", why)
 
 
-def listens(status: "NodeStatus") -> str:
+def listens(status: NodeStatus) -> str:
     """Describe the address that a running node listens on."""
     if not status["listen"]:
         return "does not listen"
     return f"listens on {status['listen']}" + (_ONLY_HERE if _is_only_here(status) else "")
 
 
-def unreachable_peers(status: "NodeStatus", config: "Config | None") -> list[str]:
+def unreachable_peers(status: NodeStatus, config: Config | None) -> list[str]:
     """Return the DIDs of peers that have no way to connect with this node.
 
     These are disconnected peers with no known address, so only they can start a connection. The
@@ -62,7 +62,7 @@ def unreachable_peers(status: "NodeStatus", config: "Config | None") -> list[str
     return [peer["did"] for peer in away if not (peer["address"] or peer.get("device_role"))]
 
 
-def opening(status: "NodeStatus") -> str:
+def opening(status: NodeStatus) -> str:
     """Return a hint with the commands that make the node reachable from other machines."""
     from akshi_mesh.transport.errors import ELSEWHERE
 
@@ -70,7 +70,7 @@ def opening(status: "NodeStatus") -> str:
     return f"akshi-node stop, then: akshi-node run --detach --listen :{port} --keep; {ELSEWHERE}"
 
 
-def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator[Finding]":
+def address_findings(status: NodeStatus, config: Config | None) -> Iterator[Finding]:
     """Yield a failure for each address problem that makes the running node unreachable."""
     from akshi_mesh.config.listener import ListenerConfig
     from akshi_mesh.transport.address import parse_listening
@@ -91,7 +91,7 @@ def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator
         yield failed("address", why, remedy)
 
 
-def certificate_findings(config: "Config") -> "Iterator[Finding]":
+def certificate_findings(config: Config) -> Iterator[Finding]:
     """Yield a finding for the TLS certificate of each enabled listener."""
     from akshi_mesh.config.listener import ListenerConfig
     from akshi_mesh.feature import each
@@ -104,7 +104,7 @@ def certificate_findings(config: "Config") -> "Iterator[Finding]":
                 yield certificate_finding(section, name)
 
 
-def broker_finding(url: str, version: str, *, is_unsafe: bool) -> "Finding":
+def broker_finding(url: str, version: str, *, is_unsafe: bool) -> Finding:
     """Return a `doctor` finding about a broker's nats-server version.
 
     The finding is a failure if the version is vulnerable and the broker's address may be public.
@@ -124,7 +124,7 @@ def broker_finding(url: str, version: str, *, is_unsafe: bool) -> "Finding":
     return passed("broker", why)
 
 
-def _is_only_here(status: "NodeStatus") -> bool:
+def _is_only_here(status: NodeStatus) -> bool:
     from akshi_mesh.transport.address import parse_listening
 
     return not status["listen"] or parse_listening(status["listen"]).is_local

@@ -72,20 +72,20 @@ operations = Operations("node", prefix="")
 
 
 @operations.reads()
-async def status(node: "NodeService") -> NodeStatus:
+async def status(node: NodeService) -> NodeStatus:
     """Return the state of the whole node."""
     await node.measure_disk()
     return node.status()
 
 
 @operations.changes(urgent=True)
-async def stop(node: "NodeService") -> Done:
+async def stop(node: NodeService) -> Done:
     """Kill all agents and stop the node, without waiting for in-flight calls."""
     return await node.stop()
 
 
 @operations.changes(timeout_s=2 * RELOAD_S)
-async def restart(node: "NodeService") -> Done:
+async def restart(node: NodeService) -> Done:
     """Restart the node with the current runtime.toml. Running tasks resume afterwards.
 
     In-flight prompts, requests and tool calls get up to 30 s to finish. So does a coding agent's
@@ -95,26 +95,26 @@ async def restart(node: "NodeService") -> Done:
 
 
 @operations.reads()
-async def under_way(node: "NodeService", agent: str | None = None) -> str:
+async def under_way(node: NodeService, agent: str | None = None) -> str:
     """Describe the in-flight prompts, requests and tool calls that a restart would wait for."""
     return node.under_way(agent)
 
 
 @operations.reads()
-async def whoami(node: "NodeService") -> str:
+async def whoami(node: NodeService) -> str:
     """Return the node's DID."""
     return str(node.did)
 
 
 @operations.reads()
-async def peers(node: "NodeService") -> list[PeerInfo]:
+async def peers(node: NodeService) -> list[PeerInfo]:
     """List the node's peers and the state of each link."""
     await node.peers.compare()
     return node.peers.all()
 
 
 @operations.changes(timeout_s=DIAL_S)
-async def add_peer(node: "NodeService", peer: str) -> PeerAdded:
+async def add_peer(node: NodeService, peer: str) -> PeerAdded:
     """Stay connected to a trusted `peer` (``did:key:…[@HOST:PORT]``) until the node stops.
 
     Returns once the link is up, or fails with the error of the first connection attempt.
@@ -123,7 +123,7 @@ async def add_peer(node: "NodeService", peer: str) -> PeerAdded:
 
 
 @operations.changes(timeout_s=RELOAD_S, urgent=True)
-async def reload(node: "NodeService") -> Reloaded:
+async def reload(node: NodeService) -> Reloaded:
     """Apply changes in runtime.toml to the running node, atomically.
 
     Running tasks finish under the old configuration, but lose any revoked permissions.
@@ -134,7 +134,7 @@ async def reload(node: "NodeService") -> Reloaded:
 
 
 @operations.reads(timeout_s=PATIENT_S)
-async def fsck(node: "NodeService", *, hashes: bool = False) -> CheckReport:
+async def fsck(node: NodeService, *, hashes: bool = False) -> CheckReport:
     """Check the databases of the node and its agents for corruption.
 
     This also checks the sizes of the entries' files, and with `hashes` their content.
@@ -143,7 +143,7 @@ async def fsck(node: "NodeService", *, hashes: bool = False) -> CheckReport:
 
 
 @operations.reads()
-async def machine(node: "NodeService", *, again: bool = False) -> MachineReport:
+async def machine(node: NodeService, *, again: bool = False) -> MachineReport:
     """Check the machine, the home and the configuration.
 
     Set `again` to bypass the cached result.

@@ -30,7 +30,7 @@ operations = Operations("notify")
 
 @operations.changes(timeout_s=SENDING_S)
 async def set_(
-    notify: "NotifyService",
+    notify: NotifyService,
     webhook: str,
     *,
     format: Literal["json", "text"] = "json",
@@ -42,7 +42,7 @@ async def set_(
 
 
 @operations.changes(timeout_s=SENDING_S)
-async def test(notify: "NotifyService") -> SentTest:
+async def test(notify: NotifyService) -> SentTest:
     """Send a test notification.
 
     Example: akshi-node notify test
@@ -51,7 +51,7 @@ async def test(notify: "NotifyService") -> SentTest:
 
 
 @operations.changes(urgent=True)
-async def off(notify: "NotifyService") -> Done:
+async def off(notify: NotifyService) -> Done:
     """Turn notifications off.
 
     Example: akshi-node notify off
@@ -61,6 +61,6 @@ async def off(notify: "NotifyService") -> Done:
 
 
 @operations.reads()
-async def is_on(notify: "NotifyService") -> bool:
+async def is_on(notify: NotifyService) -> bool:
     """Return whether notifications have a destination."""
     return notify.is_on

@@ -81,9 +81,7 @@ operations = Operations("peers")
 
 
 @operations.changes(timeout_s=PING_S + 10)
-async def ping(
-    peers: "PeersService", name: Annotated[str, "The peer's name or DID."]
-) -> PingAnswer:
+async def ping(peers: PeersService, name: Annotated[str, "The peer's name or DID."]) -> PingAnswer:
     """Try the link to a peer.
 
     Shows its round-trip time and path, or why it fails.
@@ -94,7 +92,7 @@ async def ping(
 
 
 @operations.reads()
-async def brokers(peers: "PeersService") -> list[BrokerInfo]:
+async def brokers(peers: PeersService) -> list[BrokerInfo]:
     """List this node's brokers and any connection problems.
 
     Example: akshi-node peers brokers
@@ -103,7 +101,7 @@ async def brokers(peers: "PeersService") -> list[BrokerInfo]:
 
 
 @operations.reads()
-async def pending(peers: "PeersService") -> list[PendingPeer]:
+async def pending(peers: PeersService) -> list[PendingPeer]:
     """List the unknown nodes that want to connect.
 
     The most recent comes first, and ignored nodes come last.
@@ -115,7 +113,7 @@ async def pending(peers: "PeersService") -> list[PendingPeer]:
 
 @operations.changes()
 async def accept(
-    peers: "PeersService",
+    peers: PeersService,
     who: Annotated[str, "The DID, or at least its last 10 characters."],
     *,
     name: Annotated[str | None, "Name for the node."] = None,
@@ -129,7 +127,7 @@ async def accept(
 
 
 @operations.changes()
-async def ignore(peers: "PeersService", who: str) -> Done:
+async def ignore(peers: PeersService, who: str) -> Done:
     """Hide a node that wants to connect, even if it tries again. You can still accept it.
 
     Example: akshi-node peers ignore 7bWcQ3hNz8

@@ -7,19 +7,19 @@ if TYPE_CHECKING:
     from sync.storage.database import Database
 
 
-def fill(hooks: "HomeHooks") -> None:
+def fill(hooks: HomeHooks) -> None:
     hooks.on_restore.append(_place_nothing_again)
     hooks.on_loss.append(_doubt_unsent)
 
 
-def _doubt_unsent(database: "Database", _incomplete: frozenset[str] = frozenset()) -> str:
+def _doubt_unsent(database: Database, _incomplete: frozenset[str] = frozenset()) -> str:
     from sync.tasks.unsent import UnsentTasks
 
     UnsentTasks(database).discard_open()
     return ""
 
 
-def _place_nothing_again(database: "Database") -> None:
+def _place_nothing_again(database: Database) -> None:
     from akshi_mesh.process.machine_clock import wall_ms
     from sync.tasks.marks import invalidate_marks
     from sync.tasks.placing import end_restored_orders

@@ -31,7 +31,7 @@ operations = Operations("pool")
 
 @operations.changes(timeout_s=2 * DRAIN_S_MAX, urgent=True)
 async def drain(
-    pools: "PoolService",
+    pools: PoolService,
     *,
     wait: Annotated[
         bool, Option("--wait/--no-wait", help="Wait up to an hour for current tasks to finish.")
@@ -47,7 +47,7 @@ async def drain(
 
 
 @operations.changes()
-async def resume(pools: "PoolService") -> DrainState:
+async def resume(pools: PoolService) -> DrainState:
     """Accept pool tasks again after `fleet drain`.
 
     Example: akshi-node fleet resume

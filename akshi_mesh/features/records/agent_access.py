@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False, repr=False)
 class AgentAccess:
-    node: "NodeContext"
-    records: "RecordService"
+    node: NodeContext
+    records: RecordService
     _nursery: trio.Nursery = field(init=False)
 
     @cached_property
-    def port(self) -> "RecordAdapter":
+    def port(self) -> RecordAdapter:
         from akshi_mesh.features.records.port import RecordAdapter
         from akshi_mesh.features.records.task_reads import TaskReads
 

@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 class PatchFiles:
     """The uploads of one call. A call without files never touches the file service."""
 
-    def __init__(self, records: "RecordService", caller: Caller, journal: str) -> None:
+    def __init__(self, records: RecordService, caller: Caller, journal: str) -> None:
         self._records = records
         self._owner = owner_of(caller)
         self._journal = journal
         self._upload_ids: dict[tuple[str, str], str] = {}  # by record and field
 
     @property
-    def _uploads(self) -> "FileUploads":
+    def _uploads(self) -> FileUploads:
         return self._records.files.uploads
 
     def add(self, request: ChangeRequest, sources: Mapping[str, Any]) -> ChangeRequest:

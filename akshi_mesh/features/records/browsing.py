@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 async def table_page(
-    records: "RecordService", query: Query, *, after: str | None, before: str | None, limit: int
+    records: RecordService, query: Query, *, after: str | None, before: str | None, limit: int
 ) -> TablePage:
     """Return the page that follows the cursor `after`, or else the one that precedes `before`."""
     redaction = records.journals.redaction_for(OWNER)

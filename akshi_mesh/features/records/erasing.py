@@ -49,7 +49,7 @@ _FORMER: Final = "no longer syncs this journal, and keeps any copy that it has"
 class RecordEraser:
     """Serves one call of `records erase` on a running node. A `field` needs a single ID."""
 
-    records: "RecordService"
+    records: RecordService
     journal: str
     record_ids: Sequence[str]
     field: str | None = None

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 async def effects_of(
-    records: "RecordService", journal: str, places: Sequence[str]
+    records: RecordService, journal: str, places: Sequence[str]
 ) -> list[ErasureEffect]:
     if len(places) > ERASED_MAX:
         raise BadRequest(f"expected at most {ERASED_MAX} entries, but got {len(places):,}")

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from akshi_mesh.features.journal.operations import Note
 from sync.errors import StorageUnavailable
@@ -20,8 +20,6 @@ from sync.journal.tables.lookups import entry_totals
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.service import JournalService
     from akshi_mesh.features.records.service import RecordService
-
-AnswerT = TypeVar("AnswerT", bound=Any)  # a dict with `notes`
 
 
 @dataclass(eq=False, repr=False)
@@ -33,7 +31,9 @@ class FullDiskReads:
     _fallback: RecordService | None = field(default=None, init=False)
     _state: object = field(default=None, init=False)  # of the entries that `_fallback` has indexed
 
-    async def read(self, ask: Callable[[RecordService], Awaitable[AnswerT]]) -> AnswerT:
+    async def read[AnswerT: Any](
+        self, ask: Callable[[RecordService], Awaitable[AnswerT]]
+    ) -> AnswerT:
         """Call `ask` with the node's service, or else with one that writes nothing."""
         journals = self.records.journals
         while True:

@@ -24,7 +24,7 @@ _CURSOR: Final = re.compile(r"([0-9]{1,18}):([0-9]{0,18})")
 
 
 async def histories_page(
-    records: "RecordService",
+    records: RecordService,
     journal: str,
     after: str | None,
     history: Callable[[str, str | None], Awaitable[HistoryPage]],
@@ -38,7 +38,7 @@ async def histories_page(
 
 
 async def _next_histories(
-    records: "RecordService",
+    records: RecordService,
     journal: str,
     after: str | None,
     history: Callable[[str, str | None], Awaitable[HistoryPage]],

@@ -30,7 +30,7 @@ PATCHES_MAX: Final = 256  # read per record; with more deletes than this, it cou
 class KeptEdits:
     """Completes the confirmations for peers that have erased records."""
 
-    def __init__(self, mesh: "SyncEngine") -> None:
+    def __init__(self, mesh: SyncEngine) -> None:
         self._mesh = mesh
         self._asked: dict[tuple[str, bytes], set[bytes]] = {}  # erasure logs, by journal and signer
         self._wake = Signal()
@@ -69,7 +69,7 @@ class KeptEdits:
             await trio.lowlevel.checkpoint()
 
 
-def kept_records(index: "RecordIndex", signer: bytes) -> "Steps[list[str]]":
+def kept_records(index: RecordIndex, signer: bytes) -> Steps[list[str]]:
     """Return up to KEPT_MAX IDs that `signer` has retired without naming all stored patches."""
     database = index.database
     kept: list[str] = []

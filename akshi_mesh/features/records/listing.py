@@ -105,7 +105,7 @@ class _Cursor(NamedTuple):
 class RecordLists:
     """Serves the pages. One that passes a checkpoint is repeated if an erasure came in between."""
 
-    records: "RecordService"
+    records: RecordService
     _sorted: dict[object, list[Match]] = field(default_factory=dict, init=False)
 
     def __post_init__(self) -> None:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def read_notes(
-    records: "RecordService", journal: str, record_id: str | None = None, *, what: str = "records"
+    records: RecordService, journal: str, record_id: str | None = None, *, what: str = "records"
 ) -> list[Note]:
     """Return the notes for a read of one record, or of all. `what` may be incomplete."""
     journals = records.journals
@@ -49,7 +49,7 @@ def read_notes(
     return notes
 
 
-def _received_quotas(records: "RecordService", journal: str) -> list[Note]:
+def _received_quotas(records: RecordService, journal: str) -> list[Note]:
     node = records.node
     if node is None:
         return []
@@ -75,7 +75,7 @@ def _received_quotas(records: "RecordService", journal: str) -> list[Note]:
     ]
 
 
-def write_notes(records: "RecordService", journal: str) -> list[Note]:
+def write_notes(records: RecordService, journal: str) -> list[Note]:
     """Return the reasons why a write may not reach the peers."""
     node = records.node
     if node is None:
@@ -96,5 +96,5 @@ def write_notes(records: "RecordService", journal: str) -> list[Note]:
     return notes
 
 
-def _warned_bytes(node: "NodeContext") -> float:
+def _warned_bytes(node: NodeContext) -> float:
     return QUOTA_WARNED * (node.config.section(QuotaConfig).journal_mb << 20)

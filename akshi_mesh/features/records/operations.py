@@ -337,7 +337,7 @@ operations = Operations("records")
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
 async def get(
-    records: "RecordService",
+    records: RecordService,
     caller: Caller,
     journal: str,
     record_id: str,
@@ -355,7 +355,7 @@ async def get(
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
 async def list_(
-    records: "RecordService",
+    records: RecordService,
     caller: Caller,
     journal: str,
     *,
@@ -387,7 +387,7 @@ async def list_(
             query = records.lister.only_unsynced(query, unsynced)
         redaction = records.journals.redaction_for(caller)
 
-        async def page(source: "RecordService") -> RecordPage:
+        async def page(source: RecordService) -> RecordPage:
             return (await source.lister.page(query, redaction, after, limit)).info()
 
         return await records.full_disk.read(page)
@@ -395,7 +395,7 @@ async def list_(
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
 async def find(
-    records: "RecordService",
+    records: RecordService,
     caller: Caller,
     journal: str,
     conditions: Sequence[Any] = (),
@@ -419,7 +419,7 @@ async def find(
     async with records.journals.turn_of(caller.client):
         redaction = records.journals.redaction_for(caller)
 
-        async def page(source: "RecordService") -> FoundPage:
+        async def page(source: RecordService) -> FoundPage:
             return (await source.queries.find(query, redaction, limit=limit, after=after)).page
 
         return await records.full_disk.read(page)
@@ -427,7 +427,7 @@ async def find(
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
 async def count(
-    records: "RecordService",
+    records: RecordService,
     caller: Caller,
     journal: str,
     conditions: Sequence[Any] = (),
@@ -453,7 +453,7 @@ async def count(
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
 async def sum_(
-    records: "RecordService",
+    records: RecordService,
     caller: Caller,
     journal: str,
     field: str,
@@ -479,7 +479,7 @@ async def sum_(
 
 
 @operations.reads(timeout_s=PATIENT_S)
-async def summary(records: "RecordService", journal: str, *, wait_s: float = 1.0) -> JournalSummary:
+async def summary(records: RecordService, journal: str, *, wait_s: float = 1.0) -> JournalSummary:
     """Count a journal's records and conflicts, after indexing for at most `wait_s`."""
     if not wait_s >= 0:
         raise BadRequest("wait_s: expected 0 or more seconds")
@@ -487,14 +487,14 @@ async def summary(records: "RecordService", journal: str, *, wait_s: float = 1.0
 
 
 @operations.reads(timeout_s=PATIENT_S)
-async def field_uses(records: "RecordService", journal: str) -> list[FieldUse]:
+async def field_uses(records: RecordService, journal: str) -> list[FieldUse]:
     """Return up to 500 fields of a journal's records, the most used first."""
     return await records.summaries.field_uses(journal)
 
 
 @operations.reads(timeout_s=PATIENT_S)
 async def browse(
-    records: "RecordService",
+    records: RecordService,
     journal: str,
     field: str = "",
     text: str = "",
@@ -524,9 +524,7 @@ async def browse(
 
 
 @operations.reads(timeout_s=PATIENT_S)
-async def count_browsed(
-    records: "RecordService", journal: str, field: str, text: str
-) -> RecordCount:
+async def count_browsed(records: RecordService, journal: str, field: str, text: str) -> RecordCount:
     """Count the records that `browse` finds in a field."""
     from sync.records.conditions import Query
 
@@ -537,7 +535,7 @@ async def count_browsed(
 
 @operations.reads(timeout_s=PATIENT_S)
 async def erasure_effects(
-    records: "RecordService", journal: str, places: Sequence[str]
+    records: RecordService, journal: str, places: Sequence[str]
 ) -> list[ErasureEffect]:
     """Show what erasing the entries at up to 256 places would do to their records on this node."""
     from akshi_mesh.features.records.erasure_effects import effects_of
@@ -547,7 +545,7 @@ async def erasure_effects(
 
 @operations.reads(offline=True, for_clients=True, timeout_s=PATIENT_S)
 async def history(
-    records: "RecordService",
+    records: RecordService,
     caller: Caller,
     journal: str,
     record_id: str,
@@ -563,7 +561,7 @@ async def history(
 
 
 def _shown_history(
-    records: "RecordService", caller: Caller, journal: str, record_id: str, page: HistoryPage
+    records: RecordService, caller: Caller, journal: str, record_id: str, page: HistoryPage
 ) -> HistoryPage:
     """Redact `page`. If it is the last one, add the undone patches."""
     page["patches"] = records.journals.redaction_for(caller).data(page["patches"])
@@ -575,7 +573,7 @@ def _shown_history(
 
 
 @operations.reads(timeout_s=PATIENT_S)
-async def survey(records: "RecordService", journal: str, *, after: str = "") -> JournalSurvey:
+async def survey(records: RecordService, journal: str, *, after: str = "") -> JournalSurvey:
     """Return a journal's fields and its irregular IDs, for an import."""
     from akshi_mesh.features.records.survey import survey_page
 
@@ -584,7 +582,7 @@ async def survey(records: "RecordService", journal: str, *, after: str = "") -> 
 
 @operations.reads(timeout_s=PATIENT_S)
 async def obstacles(
-    records: "RecordService", journal: str, record_ids: Sequence[str], *, with_imports: bool = False
+    records: RecordService, journal: str, record_ids: Sequence[str], *, with_imports: bool = False
 ) -> list[ImportObstacle]:
     """Return those of up to 1,000 records that exist or were deleted, for an import.
 
@@ -599,7 +597,7 @@ async def obstacles(
 # It is only for the owner, because the order of the stored IDs could reveal a secret.
 @operations.reads(offline=True, timeout_s=PATIENT_S)
 async def histories(
-    records: "RecordService", caller: Caller, journal: str, *, after: str | None = None
+    records: RecordService, caller: Caller, journal: str, *, after: str | None = None
 ) -> HistoriesPage:
     """Return the histories of all records, including deleted ones, in the order of their IDs."""
     from akshi_mesh.features.records.histories import histories_page
@@ -616,7 +614,7 @@ async def histories(
 
 @operations.streams(for_clients=True)
 async def watch(
-    records: "RecordService", caller: Caller, journal: str, *, after: str = "", wait: bool = True
+    records: RecordService, caller: Caller, journal: str, *, after: str = "", wait: bool = True
 ) -> AsyncIterator[ChangeBatch]:
     """Stream the records that change after a position. Without one, start with every record.
 
@@ -629,7 +627,7 @@ async def watch(
 
 @operations.changes(for_clients=True, timeout_s=PATIENT_S)
 async def update(
-    records: "RecordService",
+    records: RecordService,
     caller: Caller,
     journal: str,
     record_id: str,
@@ -678,7 +676,7 @@ async def update(
 
 @operations.changes(for_clients=True, timeout_s=PATIENT_S)
 async def update_many(
-    records: "RecordService",
+    records: RecordService,
     caller: Caller,
     journal: str,
     updates: Sequence[RecordUpdate],
@@ -698,7 +696,7 @@ async def update_many(
 
 @operations.changes(for_clients=True, timeout_s=PATIENT_S)
 async def delete(
-    records: "RecordService",
+    records: RecordService,
     caller: Caller,
     journal: str,
     record_id: str,
@@ -714,7 +712,7 @@ async def delete(
 
 @operations.changes(timeout_s=PATIENT_S)
 async def resolve(
-    records: "RecordService", journal: str, record_id: str, field: str, choice: int, *, version: str
+    records: RecordService, journal: str, record_id: str, field: str, choice: int, *, version: str
 ) -> WriteInfo:
     """End the conflict in `field` with the write that `version` lists at the index `choice`."""
     from akshi_mesh.features.records.resolving import write_choice
@@ -724,7 +722,7 @@ async def resolve(
 
 @operations.reads(for_clients=True)
 async def wait_synced(
-    records: "RecordService",
+    records: RecordService,
     caller: Caller,
     journal: str,
     record_id: str,
@@ -742,7 +740,7 @@ async def wait_synced(
 
 @operations.changes(timeout_s=PATIENT_S)
 async def erase(
-    records: "RecordService", journal: str, record_id: str, *, field: str | None = None
+    records: RecordService, journal: str, record_id: str, *, field: str | None = None
 ) -> RecordErasure:
     """Permanently erase a record, whose ID cannot be used again, or only the files of `field`."""
     from akshi_mesh.features.records.erasing import RecordEraser
@@ -761,7 +759,7 @@ async def erase(
 
 @operations.changes(timeout_s=PATIENT_S)
 async def erase_many(
-    records: "RecordService", journal: str, record_ids: Sequence[str]
+    records: RecordService, journal: str, record_ids: Sequence[str]
 ) -> BatchErasure:
     """Permanently erase up to 1,000 records, and then wait once for the peers to confirm."""
     from akshi_mesh.features.records.erasing import RecordEraser

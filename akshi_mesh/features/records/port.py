@@ -57,7 +57,7 @@ class RecordAdapter:
     """Implements the sandbox's `RecordPort`."""
 
     def __init__(
-        self, node: NodeContext, records: "RecordService", reads: TaskReads, nursery: trio.Nursery
+        self, node: NodeContext, records: RecordService, reads: TaskReads, nursery: trio.Nursery
     ) -> None:
         self._node = node
         self._records = records
@@ -183,7 +183,9 @@ class RecordAdapter:
         updates = call.options["updates"]
         describe = partial(self.files.describe, context, journal)
         requests = [write_request(update, describe) for update in updates]
-        call.plan.shown = (json.dumps(dict(map(_shown, requests, updates)), ensure_ascii=False),)
+        call.plan.shown = (
+            json.dumps(dict(map(_shown, requests, updates, strict=False)), ensure_ascii=False),
+        )
         if any(request.apply for request in requests) and self._has_added(context, journal):
             requests = [request._replace(is_repeat=bool(request.apply)) for request in requests]
         uploads = {

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 import trio
 
@@ -20,7 +20,6 @@ from sync.storage.database import Database
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.service import JournalService
 
-AnswerT = TypeVar("AnswerT")
 SWEEP_S: Final = 3_600.0
 BUILD_DELAY_S: Final = 0.05  # lets the query's answer leave before the build competes for the loop
 
@@ -36,7 +35,7 @@ class IndexBuild(NamedTuple):
 class QueryUpkeep:
     """The background work of queries. It loads nothing on a node that has no index."""
 
-    journals: "JournalService"
+    journals: JournalService
     _wake: Signal = field(default_factory=Signal, init=False)
     _spare: Database | None = field(default=None, init=False)
     _is_running: bool = field(default=False, init=False)
@@ -93,7 +92,7 @@ class QueryUpkeep:
                 has_more = delete_dropped(database)
             await trio.lowlevel.checkpoint()
 
-    async def in_snapshot(self, ask: Callable[[Database], AnswerT]) -> AnswerT:
+    async def in_snapshot[AnswerT](self, ask: Callable[[Database], AnswerT]) -> AnswerT:
         """Run `ask` in a thread, with a read-only connection on which nothing changes meanwhile.
 
         Opening a connection parses the whole schema, which takes longer than a page of records.

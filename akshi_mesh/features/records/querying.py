@@ -22,7 +22,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from akshi_mesh.api.notices import OF_QUERY, with_notices
 from akshi_mesh.features.files.folder import FREE_BYTES_MIN
@@ -47,7 +47,6 @@ from sync.storage.database import Database
 if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
 
-AnswerT = TypeVar("AnswerT")
 BACKLOG_MAX: Final = (
     1_000  # changes that a query indexes before it answers, about 30 ms for a field
 )
@@ -76,7 +75,7 @@ class RecordQueries:
     An `overlay` has the records that a task has staged. Neither it nor its IDs are redacted.
     """
 
-    records: "RecordService"
+    records: RecordService
 
     def __post_init__(self) -> None:
         self._journals = self.records.journals
@@ -150,7 +149,7 @@ class RecordQueries:
             notices = [*notices, Note(text=text, hint="", subject=f"{OF_QUERY}empty")]
         return with_notices(answer | {"notes": notes + own_notes}, notices)
 
-    async def _answer(
+    async def _answer[AnswerT](
         self,
         query: Query,
         redaction: Redaction,
@@ -176,7 +175,7 @@ class RecordQueries:
             await self._reader.flushed()
         return answer, str(position), notes + read_notes(self.records, query.journal) + of_fields
 
-    async def ask(
+    async def ask[AnswerT](
         self,
         query: Query,
         redaction: Redaction,

@@ -48,7 +48,7 @@ PAGE_BYTES_MAX: Final = 256 << 10  # a page is read and serialized on the event 
 class RecordReads:
     """Serves the reads. One that passes a checkpoint is repeated if an erasure came in between."""
 
-    records: "RecordService"
+    records: RecordService
 
     def __post_init__(self) -> None:
         self._journals = self.records.journals

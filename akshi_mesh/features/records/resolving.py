@@ -23,7 +23,7 @@ def is_choice(found: RecordInfo, field: str, index: int) -> bool:
 
 
 async def write_choice(
-    records: "RecordService", journal: str, record_id: str, field: str, choice: int, *, version: str
+    records: RecordService, journal: str, record_id: str, field: str, choice: int, *, version: str
 ) -> WriteInfo:
     stored = (await records.reader.get(journal, record_id, None))["record"]
     if stored is None or stored["version"] != version:

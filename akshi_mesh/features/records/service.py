@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.records.summaries import RecordSummaries
     from akshi_mesh.features.records.writing import RecordWrites
     from sync.records.changes import FieldValues
-    from sync.records.index import RecordIndex, ResultT, Steps
+    from sync.records.index import RecordIndex, Steps
     from sync.records.merge import MergedRecord, PlacedPatch
 
 log = structlog.get_logger()
@@ -116,7 +116,9 @@ class RecordService:
             )
         return RecordIndex(database, check_name(journal))
 
-    async def drive(self, journal: str, steps: Steps[ResultT], *, is_use: bool = True) -> ResultT:
+    async def drive[ResultT](
+        self, journal: str, steps: Steps[ResultT], *, is_use: bool = True
+    ) -> ResultT:
         """Run the steps of a journal's index. No checkpoint follows the last one.
 
         Once the records of a journal have been used, a later `keep` is ignored.

@@ -38,7 +38,7 @@ class _FieldCounts(NamedTuple):
 class RecordSummaries:
     """Counting reads every record, so a journal is counted again only after it has changed."""
 
-    records: "RecordService"
+    records: RecordService
     _cached: dict[str, tuple[object, RecordTally]] = field(default_factory=dict, init=False)
     _fields: dict[str, _FieldCounts] = field(default_factory=dict, init=False)
 

@@ -34,7 +34,7 @@ ANSWER_BYTES_MAX: Final = 1 << 20  # plus one record; an answer is serialized on
 _DATE: Final = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]"
 
 
-async def survey_page(records: "RecordService", journal: str, after: str) -> JournalSurvey:
+async def survey_page(records: RecordService, journal: str, after: str) -> JournalSurvey:
     index = records.index(journal)
     if not after:
         with trio.move_on_after(KEEPER_S):
@@ -66,7 +66,7 @@ def _survey_page(journal: str, after: str, database: SqlConnection) -> JournalSu
 
 
 async def find_obstacles(
-    records: "RecordService", journal: str, record_ids: Sequence[str], *, with_imports: bool
+    records: RecordService, journal: str, record_ids: Sequence[str], *, with_imports: bool
 ) -> list[ImportObstacle]:
     if len(record_ids) > PAGE_MAX:
         raise BadRequest(f"at most {PAGE_MAX:,} IDs are allowed")
@@ -79,7 +79,7 @@ async def find_obstacles(
 
 
 def _obstacles(
-    records: "RecordService", index: RecordIndex, record_ids: Sequence[str], *, with_imports: bool
+    records: RecordService, index: RecordIndex, record_ids: Sequence[str], *, with_imports: bool
 ) -> Steps[list[ImportObstacle]]:
     mesh = records.journals.mesh
     assert mesh is not None, "the node runs"

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 class TaskQuery:
     """One call. No checkpoint lies between the end of its query and the noting of its reads."""
 
-    records: "RecordService"
+    records: RecordService
     reads: TaskReads
     context: CallContext
     index: StagedIndex

@@ -54,7 +54,7 @@ _KINDS: Final[Mapping[str, Any]] = get_type_hints(RecordUpdate)
 class RecordWrites:
     """Commits patches through the journals' write path. The node must be running."""
 
-    records: "RecordService"
+    records: RecordService
 
     def __post_init__(self) -> None:
         self._writes = self.records.journals.writes

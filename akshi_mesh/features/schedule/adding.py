@@ -156,7 +156,7 @@ def _parse_label(text: str | None) -> Label | None:
     """Return a stored label, or None, which means untrusted and private, if it is malformed."""
     try:
         outside, private = json.loads(text or "")
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return None
     for sources in (outside, private):
         is_list = isinstance(sources, list) and len(sources) <= SOURCES_MAX + 1

@@ -40,8 +40,8 @@ class ScheduleEditor:
     async def set_zone(self, agent: str, name: str) -> None:
         await self._apply(lambda edit: edit.set((*edit.agent(agent), "timezone"), name))
 
-    async def _apply(self, change: "Callable[[ConfigEdit], None]") -> "ConfigEdit":
-        def write() -> "ConfigEdit":
+    async def _apply(self, change: Callable[[ConfigEdit], None]) -> ConfigEdit:
+        def write() -> ConfigEdit:
             with changing(self.path) as edit:
                 change(edit)
             return edit
@@ -52,7 +52,7 @@ class ScheduleEditor:
         return edit
 
 
-def _append(edit: "ConfigEdit", agent: str, table: Mapping[str, object], taken: set[str]) -> None:
+def _append(edit: ConfigEdit, agent: str, table: Mapping[str, object], taken: set[str]) -> None:
     key_path = (*edit.agent(agent), "schedules")
     existing = {other.pop("name", ""): other for other in edit.get(key_path, [])}
     for name, other in existing.items():
@@ -64,7 +64,7 @@ def _append(edit: "ConfigEdit", agent: str, table: Mapping[str, object], taken: 
     edit.append(key_path, {"name": unused, **table})
 
 
-def _change(edit: "ConfigEdit", schedule_id: str, values: Mapping[str, object]) -> None:
+def _change(edit: ConfigEdit, schedule_id: str, values: Mapping[str, object]) -> None:
     agent, _, name = schedule_id.partition("/")
     key_path = (*edit.agent(agent), "schedules" if name else "schedule")
     if name:
@@ -76,7 +76,7 @@ def _change(edit: "ConfigEdit", schedule_id: str, values: Mapping[str, object]) 
         edit.set((*key_path, key), value)
 
 
-def _remove(edit: "ConfigEdit", schedule_id: str) -> None:
+def _remove(edit: ConfigEdit, schedule_id: str) -> None:
     agent, _, name = schedule_id.partition("/")
     if not name:
         edit.remove((*edit.agent(agent), "schedule"))

@@ -162,7 +162,7 @@ operations = Operations("schedule")
 
 @operations.reads()
 async def list_(
-    schedule: "ScheduleService",
+    schedule: ScheduleService,
     *,
     limit: Annotated[int | None, Option(min=1, help="Maximum number of schedules.")] = None,
     agent: Annotated[str | None, "Only this agent's schedules."] = None,
@@ -175,14 +175,14 @@ async def list_(
 
 
 @operations.reads()
-async def consumers(schedule: "ScheduleService", journal: str) -> list[ScheduleInfo]:
+async def consumers(schedule: ScheduleService, journal: str) -> list[ScheduleInfo]:
     """List the consumers of a journal, with their backlogs."""
     return schedule.consumers_of(journal)
 
 
 @operations.reads()
 async def next_reminders(
-    schedule: "ScheduleService", *, limit: Annotated[int, Option(min=1, max=100)] = 5
+    schedule: ScheduleService, *, limit: Annotated[int, Option(min=1, max=100)] = 5
 ) -> list[ScheduleInfo]:
     """Return the reminders that are due next, leaving out paused ones."""
     reminders = map(schedule.listing.of_stored, schedule.stored.next_reminders(limit))
@@ -191,7 +191,7 @@ async def next_reminders(
 
 @operations.changes(timeout_s=SKIP_S)
 async def run(
-    schedule: "ScheduleService",
+    schedule: ScheduleService,
     agent: ScheduleName,
     *,
     skip: Annotated[bool, "Pass over the entry at which a consumer has stopped or waits."] = False,
@@ -209,7 +209,7 @@ async def run(
 
 
 @operations.changes()
-async def approve(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleInfo:
+async def approve(schedule: ScheduleService, agent: ScheduleName) -> ScheduleInfo:
     """Let a job that `restore --data-only` has added run at its times.
 
     A one-time job that is overdue starts now.
@@ -221,7 +221,7 @@ async def approve(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleI
 
 @operations.changes()
 async def add_copied(
-    schedule: "ScheduleService",
+    schedule: ScheduleService,
     agent: str,
     device: bytes,
     copied: CopiedSchedule,
@@ -235,7 +235,7 @@ async def add_copied(
 
 @operations.changes(timeout_s=RELOAD_S)
 async def add(
-    schedule: "ScheduleService",
+    schedule: ScheduleService,
     agent: str,
     text: Annotated[
         str, Argument("TEXT", help="The prompt; - reads it from stdin.", form="text")
@@ -307,7 +307,7 @@ async def add(
 
 @operations.changes(timeout_s=RELOAD_S)
 async def change(
-    schedule: "ScheduleService",
+    schedule: ScheduleService,
     agent: ScheduleName,
     *,
     text: Annotated[str | None, "The prompt."] = None,
@@ -330,7 +330,7 @@ async def change(
 
 @operations.reads()
 async def aside(
-    schedule: "ScheduleService",
+    schedule: ScheduleService,
     agent: ScheduleName,
     *,
     writer: Writer = None,
@@ -345,7 +345,7 @@ async def aside(
 
 @operations.changes()
 async def retry(
-    schedule: "ScheduleService",
+    schedule: ScheduleService,
     agent: ScheduleName,
     *,
     entry: EntryId = None,
@@ -361,7 +361,7 @@ async def retry(
 
 @operations.changes(erases=True)
 async def drop(
-    schedule: "ScheduleService",
+    schedule: ScheduleService,
     agent: ScheduleName,
     *,
     entry: EntryId = None,
@@ -376,7 +376,7 @@ async def drop(
 
 
 @operations.changes(timeout_s=RELOAD_S, erases=True)
-async def remove(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleInfo:
+async def remove(schedule: ScheduleService, agent: ScheduleName) -> ScheduleInfo:
     """Remove a schedule. A task that it has started continues.
 
     A consumer's progress is deleted, with the entries that it has set aside, so a new one would
@@ -388,18 +388,18 @@ async def remove(schedule: "ScheduleService", agent: ScheduleName) -> ScheduleIn
 
 
 @operations.changes(timeout_s=RELOAD_S, erases=True)
-async def remove_shown(schedule: "ScheduleService", agent: str, shown: str) -> ScheduleInfo:
+async def remove_shown(schedule: ScheduleService, agent: str, shown: str) -> ScheduleInfo:
     """Remove a schedule, unless it has changed since it had the fingerprint `shown`."""
     return await schedule.remove_shown(agent, shown)
 
 
 @operations.reads(offline=True)
-async def count_stored(schedule: "StoppedSchedules", agent: str) -> int:
+async def count_stored(schedule: StoppedSchedules, agent: str) -> int:
     """Return how many schedules an agent has outside runtime.toml, including reminders."""
     return schedule.count_stored(agent)
 
 
 @operations.changes(offline=True, erases=True)
-async def clear(schedule: "StoppedSchedules", agent: str) -> int:
+async def clear(schedule: StoppedSchedules, agent: str) -> int:
     """Delete an agent's schedules outside runtime.toml, and return how many there were."""
     return schedule.clear(agent)

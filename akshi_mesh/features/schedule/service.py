@@ -567,6 +567,6 @@ def _register(node: NodeContext, service: ScheduleService) -> None:
     node.follow(lambda config: service.change(schedules_of(config)), after_agents=True)
 
 
-def build_offline(node: "StoppedNode") -> StoppedSchedules:
+def build_offline(node: StoppedNode) -> StoppedSchedules:
     """Create the schedule service for a stopped node."""
     return StoppedSchedules(node.database)

@@ -104,7 +104,7 @@ def explaining(text: str, forms: str) -> Iterator[None]:
         raise type(unclear)(text, unclear.reason) from None
     except MalformedInput as malformed:
         raise UnclearTime(text, malformed.why) from None
-    except (ValueError, OverflowError, OSError, UsageError):
+    except ValueError, OverflowError, OSError, UsageError:
         raise UnclearTime(text, f"is not a valid time; use {forms}") from None
 
 

@@ -165,7 +165,7 @@ class Cron:
                 # During a repeated hour, the library starts with times from its first occurrence.
                 if due_ms > at_ms:
                     return due_ms
-        except (ValueError, OverflowError, OSError):  # the year is out of range
+        except ValueError, OverflowError, OSError:  # the year is out of range
             return None
         return None
 
@@ -214,7 +214,7 @@ class Recurrence:
             number = max(0, (at_ms - self._due_ms(0, zone)) // self._longest_ms - 1)
             while (due_ms := self._due_ms(number, zone)) <= at_ms:
                 number += 1
-        except (ValueError, OverflowError, OSError):  # the year is out of range
+        except ValueError, OverflowError, OSError:  # the year is out of range
             return None
         return due_ms
 

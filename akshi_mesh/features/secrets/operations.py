@@ -55,7 +55,7 @@ operations = Operations("secrets")
 
 @operations.changes(offline=True)
 async def set_(
-    secrets: "SecretsService",
+    secrets: SecretsService,
     name: str,
     value: str,
     *,
@@ -86,14 +86,14 @@ async def set_(
 
 
 @operations.changes(offline=True)
-async def rotate(secrets: "SecretsService", name: str, value: str) -> list[SecretInfo]:
+async def rotate(secrets: SecretsService, name: str, value: str) -> list[SecretInfo]:
     """Replace the value of a secret. The old value stays hidden from agents for 24 hours."""
     await secrets.prepare(name, value)
     return secrets.rotate(name, value)
 
 
 @operations.changes(offline=True, urgent=True)
-async def remove(secrets: "SecretsService", name: Annotated[str, "Name of the secret."]) -> None:
+async def remove(secrets: SecretsService, name: Annotated[str, "Name of the secret."]) -> None:
     """Delete a secret. It is still redacted for 24 hours, or until the node stops.
 
     Example: akshi-node secrets remove weather
@@ -102,7 +102,7 @@ async def remove(secrets: "SecretsService", name: Annotated[str, "Name of the se
 
 
 @operations.reads(offline=True)
-async def list_(secrets: "SecretsService") -> list[SecretInfo]:
+async def list_(secrets: SecretsService) -> list[SecretInfo]:
     """List secrets and where they may be sent, without their values.
 
     Example: akshi-node secrets list
@@ -112,7 +112,7 @@ async def list_(secrets: "SecretsService") -> list[SecretInfo]:
 
 @operations.changes(offline=True, urgent=True)
 async def revoke(
-    secrets: "SecretsService", name: str, *, agent: Agent = None, endpoint: Endpoint = None
+    secrets: SecretsService, name: str, *, agent: Agent = None, endpoint: Endpoint = None
 ) -> list[SecretInfo]:
     """Refuse all future requests that would carry this secret.
 
@@ -123,7 +123,7 @@ async def revoke(
 
 @operations.changes(offline=True)
 async def restore(
-    secrets: "SecretsService", name: str, *, agent: Agent = None, endpoint: Endpoint = None
+    secrets: SecretsService, name: str, *, agent: Agent = None, endpoint: Endpoint = None
 ) -> list[SecretInfo]:
     """Undo `revoke` with the same options.
 

@@ -216,7 +216,7 @@ class SecretsService:
         row = Revocation(name, agent or "", self._place(name, endpoint))
         try:
             self._revoke(row)
-        except (StoreFull, AuditUnavailable):
+        except StoreFull, AuditUnavailable:
             if self.reserve is None:
                 raise
             # A revocation must be saved even on a full disk, so borrow the reserved space.
@@ -414,8 +414,8 @@ def _kind(key: str | None) -> KeyKind | None:
     return KeyKind(key)
 
 
-def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
-    def use(config: "Config") -> None:
+def build(node: NodeContext, known: KnownSecrets) -> SecretsService:
+    def use(config: Config) -> None:
         known.change(config.secrets, passed_variables(config))
         service.sources = config.secrets
         reloaded.notify()
@@ -439,14 +439,14 @@ def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
     return service
 
 
-def build_offline(node: "StoppedNode") -> SecretsService:
+def build_offline(node: StoppedNode) -> SecretsService:
     """Create the secrets service for a stopped node. This may prompt for a passphrase."""
     known = open_secrets(node.home, node.config)
     node.cleaned.fill(known.cleaned)
     return _service(node, known)
 
 
-def _service(node: "NodeContext | StoppedNode", known: KnownSecrets) -> SecretsService:
+def _service(node: NodeContext | StoppedNode, known: KnownSecrets) -> SecretsService:
     return SecretsService(
         Broker(known, SecretRevocations(node.database), audit=node.audit, now_ms=wall_ms),
         sources=node.config.secrets,

@@ -204,7 +204,7 @@ def load(data: bytes, key: bytes | None) -> Mapping[str, SecretEntry]:
     return entries
 
 
-def with_key_file(data: bytes, keys: "KeySource") -> tuple[bytes, bytes] | None:
+def with_key_file(data: bytes, keys: KeySource) -> tuple[bytes, bytes] | None:
     """Convert a vault to use a key file, so that it works on another machine.
 
     The result is the contents of the vault file and of the key file.
@@ -467,7 +467,7 @@ def system_keyring() -> Keyring | None:
             type(b).__module__.startswith(_INSECURE_BACKENDS) or b.priority < 1 for b in backends
         ):
             return None
-    except (KeyringError, RuntimeError):  # the backend cannot run on this machine
+    except KeyringError, RuntimeError:  # the backend cannot run on this machine
         return None
     return SystemKeyring(found, KeyringError)
 
@@ -492,7 +492,7 @@ def _key(text: str | None, where: str) -> bytes:
     for read in (bytes.fromhex, lambda t: base64.b64decode(t, validate=True)):
         try:
             key: bytes = read(written)
-        except (ValueError, binascii.Error):
+        except ValueError, binascii.Error:
             continue
         if len(key) == KEY_BYTES:
             return key

@@ -414,7 +414,7 @@ operations = Operations("task")
 
 @operations.changes(for_clients=True)
 async def send(
-    tasks: "TaskService",
+    tasks: TaskService,
     caller: Caller,
     target: str,
     text: str = "",
@@ -486,7 +486,7 @@ async def send(
 
 @operations.changes(for_clients=True, timeout_s=60.0)
 async def send_many(
-    tasks: "TaskService",
+    tasks: TaskService,
     caller: Caller,
     target: str,
     messages: list[BulkMessage],
@@ -512,7 +512,7 @@ async def send_many(
 
 @operations.reads(for_clients=True)
 async def wait_many(
-    tasks: "TaskService",
+    tasks: TaskService,
     caller: Caller,
     task_ids: list[str],
     *,
@@ -535,7 +535,7 @@ async def wait_many(
 
 
 @operations.reads(for_clients=True, timeout_s=60.0)
-async def unexpired(tasks: "TaskService", caller: Caller, target: str) -> list[UnexpiredTasks]:
+async def unexpired(tasks: TaskService, caller: Caller, target: str) -> list[UnexpiredTasks]:
     """Count the finished tasks that the node or pool of `target` still remembers."""
     from akshi_mesh.features.task.unexpired import count_unexpired
 
@@ -544,7 +544,7 @@ async def unexpired(tasks: "TaskService", caller: Caller, target: str) -> list[U
 
 
 @operations.reads(for_clients=True)
-async def recipients(tasks: "TaskService", caller: Caller, target: str) -> Recipients:
+async def recipients(tasks: TaskService, caller: Caller, target: str) -> Recipients:
     """List the nodes of ``@tag/agent`` to which the caller may send, including offline ones."""
     from akshi_mesh.features.task.recipients import find_recipients
 
@@ -554,7 +554,7 @@ async def recipients(tasks: "TaskService", caller: Caller, target: str) -> Recip
 
 @operations.changes(for_clients=True)
 async def reply(
-    tasks: "TaskService",
+    tasks: TaskService,
     caller: Caller,
     task_id: TaskId,
     text: str = "",
@@ -584,7 +584,7 @@ async def reply(
 
 @operations.reads(for_clients=True)
 async def conversations(
-    tasks: "TaskService",
+    tasks: TaskService,
     caller: Caller,
     target: str | None = None,
     *,
@@ -604,7 +604,7 @@ async def conversations(
 
 
 @operations.reads()
-async def context_of(tasks: "TaskService", device: str, name: str) -> str:
+async def context_of(tasks: TaskService, device: str, name: str) -> str:
     """Return the context id for the conversation `name` that the owner started on `device`.
 
     The agent's node and its own devices use this id to read and continue each other's
@@ -614,7 +614,7 @@ async def context_of(tasks: "TaskService", device: str, name: str) -> str:
 
 
 @operations.reads()
-async def conversation_of(tasks: "TaskService", task_id: TaskId) -> ConversationInfo | None:
+async def conversation_of(tasks: TaskService, task_id: TaskId) -> ConversationInfo | None:
     """Return the conversation of a task that the owner sent from this node or an own device.
 
     Returns None for other tasks. `updated_ms` is 0 if this node stores none of the messages.
@@ -624,7 +624,7 @@ async def conversation_of(tasks: "TaskService", task_id: TaskId) -> Conversation
 
 @operations.reads(for_clients=True)
 async def turns(
-    tasks: "TaskService",
+    tasks: TaskService,
     caller: Caller,
     target: str,
     context_id: str,
@@ -640,14 +640,14 @@ async def turns(
 
 
 @operations.reads()
-async def conversation(tasks: "TaskService", target: str, context_id: str) -> ConversationInfo:
+async def conversation(tasks: TaskService, target: str, context_id: str) -> ConversationInfo:
     """Return one of the owner's conversations."""
     return tasks.kept.get(target, context_id)
 
 
 @operations.reads()
 async def unread(
-    tasks: "TaskService", *, after: int = 0, wait_s: float = 0.0, read_after: int | None = None
+    tasks: TaskService, *, after: int = 0, wait_s: float = 0.0, read_after: int | None = None
 ) -> list[UnreadPost]:
     """List up to 50 unread posts whose number is above `after`, oldest first.
 
@@ -658,14 +658,14 @@ async def unread(
 
 
 @operations.reads()
-async def last_post(tasks: "TaskService") -> int:
+async def last_post(tasks: TaskService) -> int:
     """Return the number of the latest post, or 0."""
     return tasks.kept.posts.last_number()
 
 
 @operations.changes()
 async def mark_read(
-    tasks: "TaskService", target: str, context_id: str, *, post_id: str | None = None
+    tasks: TaskService, target: str, context_id: str, *, post_id: str | None = None
 ) -> None:
     """Mark a conversation's posts, or only `post_id`, as read on all of the owner's devices."""
     tasks.kept.mark_read(target, context_id, post_id)
@@ -673,7 +673,7 @@ async def mark_read(
 
 @operations.reads()
 async def search(
-    tasks: "TaskService", text: str, *, limit: int = 50, of_devices: bool = False
+    tasks: TaskService, text: str, *, limit: int = 50, of_devices: bool = False
 ) -> list[ConversationInfo]:
     """List the owner's conversations that contain every word of `text`, newest first.
 
@@ -683,15 +683,13 @@ async def search(
 
 
 @operations.changes()
-async def rename(
-    tasks: "TaskService", target: str, context_id: str, title: str
-) -> ConversationInfo:
+async def rename(tasks: TaskService, target: str, context_id: str, title: str) -> ConversationInfo:
     """Change the title of one of the owner's conversations, on this node only."""
     return tasks.kept.rename(target, context_id, title)
 
 
 @operations.changes(timeout_s=PATIENT_S, erases=True)
-async def forget(tasks: "TaskService", target: str, context_id: str) -> Forgotten:
+async def forget(tasks: TaskService, target: str, context_id: str) -> Forgotten:
     """Delete one of the owner's conversations, with its messages and files, on both nodes.
 
     Unfinished tasks are cancelled. An offline node deletes its copy when it reconnects.
@@ -700,9 +698,7 @@ async def forget(tasks: "TaskService", target: str, context_id: str) -> Forgotte
 
 
 @operations.changes(timeout_s=PATIENT_S, erases=True)
-async def erase(
-    tasks: "TaskService", task_id: TaskId, *, context_id: str | None = None
-) -> Forgotten:
+async def erase(tasks: TaskService, task_id: TaskId, *, context_id: str | None = None) -> Forgotten:
     """Erase a finished task's messages and files, on both nodes if this node sent it.
 
     A task of a conversation is refused unless `context_id` names that, which deletes all of it.
@@ -711,14 +707,14 @@ async def erase(
 
 
 @operations.reads(for_clients=True)
-async def get(tasks: "TaskService", caller: Caller, task_id: TaskId) -> TaskInfo:
+async def get(tasks: TaskService, caller: Caller, task_id: TaskId) -> TaskInfo:
     """Return one task."""
     return tasks.get(caller, task_id)
 
 
 @operations.reads(for_clients=True)
 async def steps(
-    tasks: "TaskService", caller: Caller, task_id: TaskId, *, after: int = 0, limit: int = 500
+    tasks: TaskService, caller: Caller, task_id: TaskId, *, after: int = 0, limit: int = 500
 ) -> list[AgentStep]:
     """Return the most recent steps of a coding agent's task, oldest first.
 
@@ -728,7 +724,7 @@ async def steps(
 
 
 @operations.reads()
-async def will_tell_owner(tasks: "TaskService", *, agent: str | None = None) -> bool:
+async def will_tell_owner(tasks: TaskService, *, agent: str | None = None) -> bool:
     """Return whether a notification or a messenger tells the owner of a post from `agent`.
 
     Without an agent, answer for this node's own notices, such as that of a failed task.
@@ -737,9 +733,7 @@ async def will_tell_owner(tasks: "TaskService", *, agent: str | None = None) -> 
 
 
 @operations.reads()
-async def confirmations(
-    tasks: "TaskService", caller: Caller, task_id: TaskId
-) -> list[Confirmation]:
+async def confirmations(tasks: TaskService, caller: Caller, task_id: TaskId) -> list[Confirmation]:
     """Return what the node confirms about one of the owner's tasks, oldest first."""
     view = tasks.view(caller, task_id)
     await tasks.flushed()
@@ -748,7 +742,7 @@ async def confirmations(
 
 @operations.reads()
 async def recent_changes(
-    tasks: "TaskService", *, limit: Annotated[int, Option(min=1, max=20)] = 5
+    tasks: TaskService, *, limit: Annotated[int, Option(min=1, max=20)] = 5
 ) -> list[ConfirmedChange]:
     """Return the latest confirmations about reminders, facts and notes, newest first."""
     await tasks.flushed()
@@ -757,7 +751,7 @@ async def recent_changes(
 
 @operations.reads(for_clients=True)
 async def wait(
-    tasks: "TaskService",
+    tasks: TaskService,
     caller: Caller,
     task_id: TaskId,
     *,
@@ -777,7 +771,7 @@ async def wait(
 
 @operations.reads(for_clients=True)
 async def own(
-    tasks: "TaskService",
+    tasks: TaskService,
     caller: Caller,
     target: str,
     *,
@@ -805,7 +799,7 @@ async def own(
 
 @operations.reads()
 async def list_(
-    tasks: "TaskService",
+    tasks: TaskService,
     *,
     state: Annotated[str | None, "An A2A state, or `open` for all unfinished tasks."] = None,
     agent: str = "",
@@ -833,19 +827,19 @@ async def list_(
 
 
 @operations.reads()
-async def spans(tasks: "TaskService", task_id: TaskId) -> list[TaskSpan]:
+async def spans(tasks: TaskService, task_id: TaskId) -> list[TaskSpan]:
     """Return the timing of a task and of the subtasks sent from this node."""
     return tasks.listing.spans(tasks.task_id(task_id))
 
 
 @operations.reads()
-async def today(tasks: "TaskService") -> list[AgentDay]:
+async def today(tasks: TaskService) -> list[AgentDay]:
     """Count the tasks that each of this node's agents finished today (UTC)."""
     return await tasks.listing.today()
 
 
 @operations.changes(for_clients=True, urgent=True)
-async def cancel(tasks: "TaskService", caller: Caller, task_id: TaskId) -> TaskInfo:
+async def cancel(tasks: TaskService, caller: Caller, task_id: TaskId) -> TaskInfo:
     """Cancel a task.
 
     Example: akshi-node task cancel 9b1c02de
@@ -854,7 +848,7 @@ async def cancel(tasks: "TaskService", caller: Caller, task_id: TaskId) -> TaskI
 
 
 @operations.changes()
-async def resume(tasks: "TaskService", task_id: TaskId) -> TaskInfo:
+async def resume(tasks: TaskService, task_id: TaskId) -> TaskInfo:
     """Resume a task that was interrupted by a stop or a crash.
 
     Example: akshi-node task resume 9b1c02de
@@ -863,13 +857,13 @@ async def resume(tasks: "TaskService", task_id: TaskId) -> TaskInfo:
 
 
 @operations.changes(timeout_s=PATIENT_S)
-async def resume_all(tasks: "TaskService", agent: str | None = None) -> list[str]:
+async def resume_all(tasks: TaskService, agent: str | None = None) -> list[str]:
     """Resume all interrupted tasks, or one agent's, and return their ids."""
     return await tasks.resume_all(agent)
 
 
 @operations.changes(timeout_s=PATIENT_S)
-async def replay(tasks: "TaskService", task_id: TaskId) -> TaskReplayed:
+async def replay(tasks: TaskService, task_id: TaskId) -> TaskReplayed:
     """Replay a finished task and compare the results.
 
     The agent's host calls get their recorded responses.
@@ -881,7 +875,7 @@ async def replay(tasks: "TaskService", task_id: TaskId) -> TaskReplayed:
 
 @operations.streams(for_clients=True)
 async def watch(
-    tasks: "TaskService", caller: Caller, task_id: TaskId, *, after: str = "", pieces: bool = False
+    tasks: TaskService, caller: Caller, task_id: TaskId, *, after: str = "", pieces: bool = False
 ) -> AsyncIterator[TaskStep]:
     """Stream a task's current state, then every update until the task ends.
 
@@ -893,7 +887,7 @@ async def watch(
 
 @operations.reads()
 async def why(
-    tasks: "TaskService",
+    tasks: TaskService,
     any_id: Annotated[str, "The full id. For a task, the first 8 digits are enough."],
 ) -> Why:
     """Explain the status of a task or journal entry.

@@ -200,7 +200,7 @@ class ConversationAdapter:
             if text := cleaned():
                 self.mesh.handle_task_event(TextWritten(task_id, writer.offset, text))
                 writer.offset += len(text)
-        except (AuditUnavailable, StorageUnavailable):
+        except AuditUnavailable, StorageUnavailable:
             writer.redactor = None
         if writer.offset >= PREVIEW_CHARACTERS_MAX:
             writer.redactor = None

@@ -63,7 +63,7 @@ class _Sources(NamedTuple):
     grant: Grant | None
     tag_rules: tuple[TagLine, ...]
 
-    def allowing(self, act: str, target: str) -> "_Sources":
+    def allowing(self, act: str, target: str) -> _Sources:
         """Return only the sources that themselves allow `act` on `target`."""
         entry, grant, tag_rules = self
         return _Sources(
@@ -95,7 +95,7 @@ class TrustManager(TrustFile):
     Where a method takes an `act`, its `target` is the name of that agent or model.
     """
 
-    members: "MemberBook"  # set after construction, because it refers back to this manager
+    members: MemberBook  # set after construction, because it refers back to this manager
 
     def __init__(
         self,

@@ -93,7 +93,7 @@ class MemberBook:
     """
 
     database: Database  # missing tables mean that no members are known
-    trust: "TrustManager"
+    trust: TrustManager
     _: KW_ONLY
     me: Callable[[], bytes]
     network: Callable[[], str]

@@ -43,7 +43,7 @@ operations = Operations("trust")
 
 @operations.changes(offline=True)
 async def add(
-    trust: "TrustService",
+    trust: TrustService,
     did: Annotated[str, "DID, or the name of a trusted node or of a fleet."],
     *,
     name: Annotated[str | None, "Name for the node."] = None,
@@ -108,14 +108,14 @@ async def add(
 
 @operations.reads(offline=True)
 async def check_scope(
-    trust: "TrustService", *, caps: Sequence[str] = (), spend: str | None = None
+    trust: TrustService, *, caps: Sequence[str] = (), spend: str | None = None
 ) -> None:
     """Validate capabilities and a budget as `trust add` would, without changing anything."""
     trust.check_scope(caps, spend)
 
 
 @operations.reads(offline=True)
-async def list_(trust: "TrustService") -> list[TrustedInfo]:
+async def list_(trust: TrustService) -> list[TrustedInfo]:
     """List all trusted nodes and fleets, then the revoked ones.
 
     Example: akshi-node trust list
@@ -125,7 +125,7 @@ async def list_(trust: "TrustService") -> list[TrustedInfo]:
 
 @operations.reads(offline=True)
 async def show(
-    trust: "TrustService", who: Annotated[str, "A DID, or the name given with --name."]
+    trust: TrustService, who: Annotated[str, "A DID, or the name given with --name."]
 ) -> TrustedInfo:
     """Show one trusted node.
 
@@ -135,7 +135,7 @@ async def show(
 
 
 @operations.reads(offline=True)
-async def name_of(trust: "TrustService", did: str) -> str:
+async def name_of(trust: TrustService, did: str) -> str:
     """Return a node's display name: its petname, NAME@FLEET for a fleet member, or its DID.
 
     A node that is no longer trusted is ``NAME (removed)``.
@@ -147,7 +147,7 @@ async def name_of(trust: "TrustService", did: str) -> str:
 
 @operations.changes(offline=True, urgent=True)
 async def remove(
-    trust: "TrustService",
+    trust: TrustService,
     who: str,
     *,
     right: str | None = None,
@@ -175,7 +175,7 @@ async def remove(
 
 
 @operations.changes(offline=True, urgent=True)
-async def revoked(trust: "TrustService", revocation: bytes) -> TrustedInfo:
+async def revoked(trust: TrustService, revocation: bytes) -> TrustedInfo:
     """Import a node's revocation of its own key.
 
     That key is never trusted again.
@@ -185,7 +185,7 @@ async def revoked(trust: "TrustService", revocation: bytes) -> TrustedInfo:
 
 @operations.changes(offline=True)
 async def accept_fork(
-    trust: "TrustService", who: Annotated[str, "A DID, or the name given with --name."]
+    trust: TrustService, who: Annotated[str, "A DID, or the name given with --name."]
 ) -> Done:
     """Unhide new entries from an author that forked a journal.
 

@@ -29,9 +29,9 @@ class PeerPolicy:
 
     def __init__(
         self,
-        agents: Mapping[str, "AgentSpec"],
+        agents: Mapping[str, AgentSpec],
         *,
-        journals: Iterable["JournalConfig"],
+        journals: Iterable[JournalConfig],
         me: bytes,
         trust: TrustManager,
     ) -> None:
@@ -44,7 +44,7 @@ class PeerPolicy:
         self._is_removed: Callable[[str, bytes], bool] = lambda _journal, _node: False
         self.share(journals)
 
-    def serve(self, engine: "JournalEngine") -> None:
+    def serve(self, engine: JournalEngine) -> None:
         """Give `engine` the answers that are not part of `Policy`."""
         engine.patches.has_permission.fill(self.is_eraser)
         engine.trees.use(self.tree_links, self._has_position)
@@ -73,7 +73,7 @@ class PeerPolicy:
             undo_ms=self._undo_ms.get(journal, UNDO_MS_DEFAULT),
         )
 
-    def share(self, journals: Iterable["JournalConfig"]) -> None:
+    def share(self, journals: Iterable[JournalConfig]) -> None:
         """Use these journals' settings. Call `TrustEffects.journals_changed` to tell the peers."""
         journals = list(journals)
         self._undo_ms = {journal.name: journal.undo.age_ms for journal in journals}

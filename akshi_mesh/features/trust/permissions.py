@@ -56,7 +56,7 @@ class WorkPermissions:
         # Caches the permissions for each (DID, agent), with the inputs they were built from.
         self._cache: dict[tuple[str, str | None], tuple[Scope, TrustStore, Permissions]] = {}
 
-    def permissions(self, run: "TaskRun") -> tuple[Permissions, ...]:
+    def permissions(self, run: TaskRun) -> tuple[Permissions, ...]:
         """Return one permission set per party that limits `run`; empty for the owner's tasks.
 
         Cost: 2 µs for a task from one node, plus 1 µs for each hop that is in the trust file.
@@ -95,7 +95,7 @@ class WorkPermissions:
     def _is_ours(self, did: str) -> bool:
         return did == self._me or self._trust.is_own_device(_key(did))
 
-    def is_owner(self, run: "TaskRun") -> bool:
+    def is_owner(self, run: TaskRun) -> bool:
         """Return whether the owner sent `run`, from this node or another of their devices.
 
         A task that an agent or an API client sent is never the owner's.
@@ -206,7 +206,7 @@ class WorkPermissions:
             per_day = Money(amount.micro, amount.currency)
             yield Permissions(giver, its.caps, per_day, f"akshi-node trust add {giver}")
 
-    def _of_task(self, run: "TaskRun", scope: Scope) -> Permissions:
+    def _of_task(self, run: TaskRun, scope: Scope) -> Permissions:
         """Convert `scope`, the limit on capabilities that was sent with a task, to `Permissions`.
 
         The result names the task's sender or API client, because that is where the limit can be

@@ -503,9 +503,7 @@ def noting(audit: AuditLog) -> Callable[[TrustStore, TrustStore], None]:
     return note
 
 
-def build(
-    node: "NodeContext", grants: Grants, *, withdraw: Callable[[bytes], bool]
-) -> TrustService:
+def build(node: NodeContext, grants: Grants, *, withdraw: Callable[[bytes], bool]) -> TrustService:
     """Create the trust service for a running node.
 
     It only records trust changes. `TrustEffects` applies them to connections and tasks.
@@ -529,7 +527,7 @@ def build(
     return service
 
 
-def build_offline(node: "StoppedNode") -> TrustService:
+def build_offline(node: StoppedNode) -> TrustService:
     """Create the trust service for commands that run while the node is stopped.
 
     Changes are written to disk, and take effect when the node next starts.
@@ -570,7 +568,7 @@ def build_offline(node: "StoppedNode") -> TrustService:
 
 
 def _book(
-    node: "NodeContext | StoppedNode", trust: TrustManager, *, network: Callable[[], str]
+    node: NodeContext | StoppedNode, trust: TrustManager, *, network: Callable[[], str]
 ) -> members.MemberBook:
     def note(code: str, key: bytes, facts: members.Facts) -> None:
         with as_store_error():
@@ -580,7 +578,7 @@ def _book(
 
 
 def _withdraw_of_removed(
-    node: "NodeContext | StoppedNode",
+    node: NodeContext | StoppedNode,
     withdraw: Callable[[bytes], bool],
     before: TrustStore,
     after: TrustStore,

@@ -40,7 +40,7 @@ operations = Operations("workspace")
 
 @operations.reads(offline=True, timeout_s=SLOW_S)
 async def list_(
-    workspace: "WorkspaceService",
+    workspace: WorkspaceService,
     agent: Annotated[
         str | None, Argument("AGENT", help="List only this agent's workspaces.")
     ] = None,
@@ -58,7 +58,7 @@ async def list_(
 
 @operations.changes(offline=True, urgent=True, timeout_s=SLOW_S)
 async def remove(
-    workspace: "WorkspaceService",
+    workspace: WorkspaceService,
     which: Annotated[
         str | None, Argument("ID", help="A prefix of the workspace id, or the conversation name.")
     ] = None,

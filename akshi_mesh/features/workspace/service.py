@@ -67,7 +67,7 @@ class WorkspaceService:
     agents: Callable[[], Mapping[str, AgentSpec]]
     name_of: Callable[[bytes], str]
     now_ms: Callable[[], int] = wall_ms
-    received: "ReceivedTable | None" = None
+    received: ReceivedTable | None = None
     end_program: Callable[[Path], Awaitable[None]] = _end_nothing
     last_run_ms: int = 0  # the latest time that the node's last run stored
 
@@ -148,13 +148,13 @@ class WorkspaceService:
     # --- for tasks --------------------------------------------------------------------------------
 
     @refuse_without_storage()
-    def find(self, task: "TaskRun") -> tuple[Path, int]:
+    def find(self, task: TaskRun) -> tuple[Path, int]:
         row = self._row(task)
         key = row.conversation_key
         return self.store.directory_of(row.agent, key), self._received.number_of(row.id)
 
     @asynccontextmanager
-    async def open(self, task: "TaskRun", spec: AgentSpec) -> AsyncIterator[Workspace]:
+    async def open(self, task: TaskRun, spec: AgentSpec) -> AsyncIterator[Workspace]:
         directory, _ = self.find(task)
         self._busy.add(directory)
         try:
@@ -186,17 +186,17 @@ class WorkspaceService:
     # --- inside -----------------------------------------------------------------------------------
 
     @property
-    def _received(self) -> "ReceivedTable":
+    def _received(self) -> ReceivedTable:
         assert self.received is not None, "only a running node has tasks"
         return self.received
 
-    def _row(self, task: "TaskRun") -> "ReceivedTask":
+    def _row(self, task: TaskRun) -> ReceivedTask:
         row = self._received.get(task.id)
         assert row is not None, "an unfinished task is not purged"
         return row
 
     @refuse_without_storage()
-    def _first_facts(self, task: "TaskRun", spec: AgentSpec) -> WorkspaceFacts:
+    def _first_facts(self, task: TaskRun, spec: AgentSpec) -> WorkspaceFacts:
         row = self._row(task)
         return WorkspaceFacts(
             repository=spec.workspace,
@@ -318,7 +318,7 @@ async def _erase(path: Path) -> None:
     await trio.to_thread.run_sync(workspace_jail.remove, path, abandon_on_cancel=True)
 
 
-def build(node: "NodeContext") -> WorkspaceService:
+def build(node: NodeContext) -> WorkspaceService:
     service = WorkspaceService(
         WorkspaceStore(node.home.workspaces_path),
         agents=lambda: {spec.name: spec for spec in node.config.agents},
@@ -334,7 +334,7 @@ def build(node: "NodeContext") -> WorkspaceService:
     return service
 
 
-def build_offline(node: "StoppedNode") -> WorkspaceService:
+def build_offline(node: StoppedNode) -> WorkspaceService:
     return WorkspaceService(
         WorkspaceStore(node.home.workspaces_path),
         agents=lambda: {spec.name: spec for spec in node.config.agents},

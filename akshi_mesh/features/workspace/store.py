@@ -55,7 +55,7 @@ class Workspace:
         self.directory = directory
         try:
             self.facts = WorkspaceFacts(**json.loads((directory / _FACTS).read_bytes()))
-        except (OSError, ValueError, TypeError):  # the workspace is unusable, but must still expire
+        except OSError, ValueError, TypeError:  # the workspace is unusable, but must still expire
             self.facts = WorkspaceFacts()
             with suppress(OSError):
                 self.facts = WorkspaceFacts(used_ms=directory.stat().st_mtime_ns // 1_000_000)

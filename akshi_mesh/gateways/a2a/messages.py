@@ -15,15 +15,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from akshi_mesh.features.client.push import Push
 from akshi_mesh.features.task.operations import TaskState
 from akshi_mesh.gateways.a2a.errors import INVALID_PARAMS, A2AError
 from identity.blobs import fits_inline
 from sandbox.formats.a2a.protocol import V1_0, Json
-
-ValueT = TypeVar("ValueT")
 
 PAGE_DEFAULT: Final = 50
 TEXT_MAX: Final = 2_000
@@ -213,7 +211,7 @@ def _enum(params: Mapping[str, Any], name: str, values: tuple[str, ...]) -> str:
 _NEEDED: Final[Any] = object()
 
 
-def _field(
+def _field[ValueT](
     params: Mapping[str, Any], name: str, kind: type[ValueT], default: Any = _NEEDED
 ) -> ValueT:
     value = params.get(name, params.get(_snake_case(name)))

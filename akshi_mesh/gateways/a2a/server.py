@@ -172,7 +172,7 @@ class A2AServer:
         return await self._respond(caller, found, self.encoded, media)
 
     async def _respond(
-        self, caller: Caller, found: "Json | Events", encoded: Callable[[Json], bytes], media: str
+        self, caller: Caller, found: Json | Events, encoded: Callable[[Json], bytes], media: str
     ) -> Response:
         """Send a result, or server-sent events with IDs that let the client resume the stream."""
         if isinstance(found, dict):
@@ -188,7 +188,7 @@ class A2AServer:
 
         return Stream(pieces(), "text/event-stream", quiet=COMMENT)
 
-    async def _perform(self, method: str, call: "_Call") -> "Json | Events":
+    async def _perform(self, method: str, call: _Call) -> Json | Events:
         """Dispatch one A2A method, converting node errors to A2AError."""
         perform = _METHODS.get(method)
         if perform is None:
@@ -205,7 +205,7 @@ class A2AServer:
             raise A2AError(errors.INVALID_PARAMS, "the request is nested too deeply") from deep
         return found
 
-    async def _submit(self, call: "_Call", sent: SentMessage, *, wait_s: float = 0.0) -> TaskInfo:
+    async def _submit(self, call: _Call, sent: SentMessage, *, wait_s: float = 0.0) -> TaskInfo:
         """Submit a client's message as a new task or a reply to an existing one.
 
         Return the task.
@@ -233,7 +233,7 @@ class A2AServer:
             self.pusher.add(call.caller, read_push(sent.push, task["id"], call.version))
         return task
 
-    async def _reply(self, call: "_Call", sent: SentMessage, *, wait_s: float) -> TaskInfo:
+    async def _reply(self, call: _Call, sent: SentMessage, *, wait_s: float) -> TaskInfo:
         task = await self._own(call, sent.task_id)
         try:
             if sent.context_id not in {None, task["context_id"]}:
@@ -256,7 +256,7 @@ class A2AServer:
             remedy = "send a message without taskId"
             raise A2AError(errors.UNSUPPORTED, f"the task {why}; {remedy}") from refused
 
-    async def _send(self, call: "_Call") -> Json:
+    async def _send(self, call: _Call) -> Json:
         sent = read_sent(call.params)
         task = await self._submit(call, sent, wait_s=BRIEF_WAIT_S)
         if sent.waits and not _is_final_or_waiting(task):
@@ -266,7 +266,7 @@ class A2AServer:
             return {"message": message}
         return {"task": await self._with_history(call, task, sent.history_length)}
 
-    async def _stream(self, call: "_Call") -> "Events":
+    async def _stream(self, call: _Call) -> Events:
         sent = read_sent(call.params)
         task = await self._submit(call, sent)
         message = None if sent.task_id else await self._quick_message(call, task)
@@ -274,7 +274,7 @@ class A2AServer:
             return _only({"message": message})
         return await self._events(call, task, sent.history_length, ends_at_question=True)
 
-    async def _quick_message(self, call: "_Call", task: TaskInfo) -> Json | None:
+    async def _quick_message(self, call: _Call, task: TaskInfo) -> Json | None:
         """Wait briefly for `task` to finish, and return its result as an A2A Message.
 
         Return None if the client needs a full A2A Task instead, for example because the agent is
@@ -292,15 +292,15 @@ class A2AServer:
                         break
         return None
 
-    async def _subscribe(self, call: "_Call") -> "Events":
+    async def _subscribe(self, call: _Call) -> Events:
         task = await self._own(call, read_id(call.params))
         if task["final"] and "last-event-id" not in call.request.headers:
             raise A2AError(errors.UNSUPPORTED, "the task has ended; read it with GetTask")
         return await self._events(call, task, 0, ends_at_question=call.version == V0_3)
 
     async def _events(
-        self, call: "_Call", task: TaskInfo, history_length: int | None, *, ends_at_question: bool
-    ) -> "Events":
+        self, call: _Call, task: TaskInfo, history_length: int | None, *, ends_at_question: bool
+    ) -> Events:
         after = call.request.headers.get("last-event-id", "")
         seen = cursor_of(after or ("0" if task["state"] == TaskState.SUBMITTED else ""))
         first = None if after else {"task": await self._with_history(call, task, history_length)}
@@ -326,12 +326,12 @@ class A2AServer:
 
         return events()
 
-    async def _get(self, call: "_Call") -> Json:
+    async def _get(self, call: _Call) -> Json:
         length = read_history_length(call.params)
         task = await self._own(call, read_id(call.params))
         return await self._with_history(call, task, HISTORY_MAX if length is None else length)
 
-    async def _with_history(self, call: "_Call", info: TaskInfo, length: int | None) -> Json:
+    async def _with_history(self, call: _Call, info: TaskInfo, length: int | None) -> Json:
         """Return the A2A Task with its last `length` messages, excluding the final result."""
         task = task_of(info)
         if not length:
@@ -342,14 +342,14 @@ class A2AServer:
         history = [turn["message"] for turn in turns if turn["kind"] != "answer"]
         return task | {"history": history[-length:]} if history else task
 
-    async def _own(self, call: "_Call", task_id: str) -> TaskInfo:
+    async def _own(self, call: _Call, task_id: str) -> TaskInfo:
         """Fetch a task. Raise unless the caller sent it to the agent in the request's URL."""
         task: TaskInfo = await self.api.call(call.caller, operations.get, task_id)
         if f"{task['pool'] or task['peer']}/{task['agent']}" != call.target:
             raise A2AError(errors.TASK_NOT_FOUND, f"task {task_id[:80]!r} not found for this agent")
         return task
 
-    async def _list(self, call: "_Call") -> Json:
+    async def _list(self, call: _Call) -> Json:
         wanted = read_list(call.params)
         page = await self.api.call(
             call.caller,
@@ -374,7 +374,7 @@ class A2AServer:
             "totalSize": page.total,
         }
 
-    async def _cancel(self, call: "_Call") -> Json:
+    async def _cancel(self, call: _Call) -> Json:
         task = await self._own(call, read_id(call.params))
         if task["final"]:
             raise A2AError(
@@ -389,26 +389,26 @@ class A2AServer:
                     pass
         return task_of(await self.api.call(call.caller, operations.get, task["id"]))
 
-    async def _extended_card(self, call: "_Call") -> Json:  # noqa: ARG002 - interface
+    async def _extended_card(self, call: _Call) -> Json:  # noqa: ARG002 - interface
         raise A2AError(errors.UNSUPPORTED, "there is no extended agent card; use the public card")
 
-    async def _add_push(self, call: "_Call") -> Json:
+    async def _add_push(self, call: _Call) -> Json:
         task = await self._own(call, read_id(call.params, "taskId"))
         push = read_push(call.params, task["id"], call.version)
         self.pusher.add(call.caller, push)  # a finished task sends its result immediately
         return push_of(push)
 
-    async def _pushes(self, call: "_Call") -> list[Push]:
+    async def _pushes(self, call: _Call) -> list[Push]:
         task = await self._own(call, read_id(call.params, "taskId"))
         return self.pusher.of_task(call.caller, task["id"])
 
-    async def _list_pushes(self, call: "_Call") -> Json:
+    async def _list_pushes(self, call: _Call) -> Json:
         return {
             "configs": [push_of(push) for push in await self._pushes(call)],
             "nextPageToken": "",
         }
 
-    async def _get_push(self, call: "_Call") -> Json:
+    async def _get_push(self, call: _Call) -> Json:
         is_any = call.version == V0_3 and call.params["id"] is None  # the ID is optional in 0.3
         wanted = "" if is_any else read_id(call.params)
         for push in await self._pushes(call):
@@ -416,7 +416,7 @@ class A2AServer:
                 return push_of(push)
         raise A2AError(errors.TASK_NOT_FOUND, f"push notification config {wanted[:80]!r} not found")
 
-    async def _drop_push(self, call: "_Call") -> Json:
+    async def _drop_push(self, call: _Call) -> Json:
         wanted = read_id(call.params)
         for push in await self._pushes(call):
             if push.id == wanted:

@@ -70,7 +70,7 @@ async def diff_in(view: View, task_id: str, parts: Parts) -> Diff | None:
             task = bytes.fromhex(task_id)
             for at in range(0, min(blob.size, BYTES_MAX + 1), PIECE_BYTES):
                 data += await view.call(blob_operations.get, task, blob.cid, offset=at)
-    except (ControlError, ValueError):  # the download button reports the error
+    except ControlError, ValueError:  # the download button reports the error
         return None
     return read_diff(data, lines_max=DIFF_LINES_MAX) if data else None
 
@@ -92,7 +92,7 @@ async def file_in(view: View, task_id: str, parts: Parts) -> Response:
         # Read one chunk before streaming, so that a failure can still show an error page.
         first = await view.call(blob_operations.get, task, cid, offset=0)
 
-        async def pieces() -> AsyncGenerator[bytes, None]:
+        async def pieces() -> AsyncGenerator[bytes]:
             yield first
             with suppress(ControlError):  # the browser sees that bytes are missing
                 for at in range(PIECE_BYTES, blob.size, PIECE_BYTES):

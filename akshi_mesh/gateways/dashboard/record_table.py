@@ -32,7 +32,7 @@ class TableSearch:
     sort: str
 
     @classmethod
-    def of(cls, given: Fields) -> "TableSearch":
+    def of(cls, given: Fields) -> TableSearch:
         return cls(given.get("column", ""), given.get("text", "").strip(), given.get("sort", ""))
 
     @property

@@ -48,7 +48,7 @@ class Offer:
     blank: tuple[str, str, str] | None = None  # the name, label and example of a field to fill in
     place: str = ""  # the machine on which to apply the rule; empty for this one
     is_held: bool = False  # the rule has since been applied
-    wider: "Offer | None" = None  # a broader rule that covers everything the agent uses
+    wider: Offer | None = None  # a broader rule that covers everything the agent uses
 
 
 async def offers_of(view: View, lines: Iterable[AuditLine]) -> list[Offer]:

@@ -129,7 +129,7 @@ async def serve_dashboard(
     *,
     cleaned: Callable[[str], str],
     pairings: Pairings | None = None,
-    task_status: trio.TaskStatus["Dashboard"] = trio.TASK_STATUS_IGNORED,
+    task_status: trio.TaskStatus[Dashboard] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve the dashboard until cancelled. `task_status` receives it once it is listening.
 
@@ -224,7 +224,7 @@ class Dashboard:
         with trio.move_on_after(REQUEST_S) as scope["akshi.limit"]:
             request = Request(scope, receive)
             is_live = "x-akshi-live" in request.headers
-            cookie = _cookie_of(request, self._cookie)
+            cookie = request.cookies.get(self._cookie, "")
             session = self._sessions.find(cookie, trio.current_time(), is_use=not is_live)
             with (
                 self._pairings.serving(session.paired.name, scope["akshi.limit"])
@@ -478,17 +478,6 @@ def _static(name: str) -> Response:
     # The URL changes with the file.
     headers = {"cache-control": "private, max-age=31536000, immutable"}
     return Response(static_file(name), headers=headers, media_type=STATIC[name])
-
-
-def _cookie_of(request: Request, name: str) -> str:
-    """Return the value of the cookie `name`, or an empty string.
-
-    This avoids `request.cookies`, which takes seconds on a long quoted value before Python 3.11.10
-    and 3.12.6 (CVE-2024-7592). Our cookie is never quoted.
-    """
-    cookies = f"; {request.headers.get('cookie', '')}"
-    _, found, rest = cookies.rpartition(f"; {name}=")
-    return rest.partition(";")[0] if found else ""
 
 
 def _host_of(request: Request) -> str:

@@ -30,7 +30,7 @@ class FormAnswer:
     def is_download(self) -> bool:
         return "content-disposition" in self.response.headers
 
-    def copy(self) -> "FormAnswer":
+    def copy(self) -> FormAnswer:
         """Return an answer with separate headers, because the server adds to them when sending."""
         response = self.response
         return FormAnswer(

@@ -22,7 +22,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequen
 from dataclasses import KW_ONLY, dataclass
 from functools import cache, partial
 from pathlib import Path
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote
 
 import jinja2
@@ -49,9 +49,6 @@ from akshi_mesh.presentation.exact import mark_outer_newlines, revealed
 from akshi_mesh.presentation.human import size
 from akshi_mesh.presentation.prose import escape_prose
 
-P = ParamSpec("P")
-ResultT = TypeVar("ResultT")
-
 Fields = ImmutableMultiDict[str, str]
 _OWN_PAGE: Final = re.compile(r"/(?:[a-z][\w/:%@~.?&=+-]{0,1000})?", re.ASCII)
 NONCE_BYTES: Final = 12  # makes a page's forms single-use; see submissions.py
@@ -64,7 +61,7 @@ class Get:
     """A GET route. In `path`, `{name}` matches one segment."""
 
     path: str
-    page: "PageFunction"
+    page: PageFunction
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,8 +69,8 @@ class Post:
     """A POST route that handles a form."""
 
     path: str
-    page: "PageFunction"
-    again: "PageFunction | None" = None  # redisplays the form, with its input, after an error
+    page: PageFunction
+    again: PageFunction | None = None  # redisplays the form, with its input, after an error
     is_slow: bool = False  # the request may take minutes, as an installation does
 
 
@@ -96,7 +93,7 @@ class View:
     node: NodeStatus
     knocks: Sequence[PendingPeer]  # unknown nodes that tried to connect
     _: KW_ONLY
-    body: Callable[[], AsyncGenerator[bytes, None]]  # streams an uploaded file
+    body: Callable[[], AsyncGenerator[bytes]]  # streams an uploaded file
     here: str
     is_live: bool  # a background poll, which must not consume the flash message
     pages: frozenset[str]
@@ -160,7 +157,7 @@ class View:
         else:
             self.session.conflicted.discard(journal)
 
-    async def call(
+    async def call[**P, ResultT](
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         """Call a node operation as the owner and return its result.

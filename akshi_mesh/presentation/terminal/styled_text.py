@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import StrEnum
 from itertools import groupby
-from typing import Final, TypeAlias
+from typing import Final
 
 from akshi_mesh.presentation.escape import cut, escaped, width_of
 from akshi_mesh.presentation.prose import terminal_prose
@@ -49,7 +49,7 @@ class TextRun:
     styles: tuple[Style, ...] = ()
 
     @classmethod
-    def untrusted(cls, text: str, styles: tuple[Style, ...] = ()) -> "TextRun":
+    def untrusted(cls, text: str, styles: tuple[Style, ...] = ()) -> TextRun:
         """Return a span of `text` with its control and invisible characters escaped."""
         text = _TYPOGRAPHIC_SPACE.sub(" ", text.replace("\t", " "))
         text = terminal_prose(text)
@@ -59,7 +59,7 @@ class TextRun:
         return cls(text, styles)
 
 
-ScreenRow: TypeAlias = list[TextRun]
+type ScreenRow = list[TextRun]
 
 
 def text_of(row: ScreenRow) -> str:

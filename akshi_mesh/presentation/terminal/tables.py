@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from itertools import zip_longest
-from typing import Final, TypeAlias
+from typing import Final
 
 from akshi_mesh.presentation.escape import width_of
 from akshi_mesh.presentation.terminal.styled_text import (
@@ -18,7 +18,7 @@ GAP: Final = 2  # spaces between columns
 COLUMN_WIDTH_MIN: Final = 12  # narrower columns would split ordinary words
 LABEL_WIDTH_MAX: Final = 60  # a longer header is shown once, instead of in every record
 
-Cells: TypeAlias = Sequence[ScreenRow]
+type Cells = Sequence[ScreenRow]
 
 
 def table_rows(

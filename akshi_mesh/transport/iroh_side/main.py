@@ -250,7 +250,7 @@ async def _gather_after(piece: bytes) -> None:
         await asyncio.sleep(GATHER_S)
 
 
-async def _until_first(*tasks: "asyncio.Task[Any]") -> None:
+async def _until_first(*tasks: asyncio.Task[Any]) -> None:
     """Wait for the first of `tasks` to finish and cancel the rest, suppressing their exceptions."""
     await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in tasks:

@@ -70,7 +70,7 @@ def unpack_request(payload: bytes) -> dict[str, Any]:
     try:
         request = json.loads(payload.decode())
         json.dumps(request, ensure_ascii=False).encode()  # rejects lone surrogates
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise StreamRefused("the stream request is not valid JSON") from None
     if not isinstance(request, dict) or not isinstance(request.get("service"), str):
         raise StreamRefused("the stream request does not name a service")

@@ -84,7 +84,7 @@ class _Splice:
             # The kernel reports a reset only once. If a write got it, this EOF is not a real one.
             if not self._has_socket_failed:
                 await self.stream.send_eof()
-        except (OSError, trio.ClosedResourceError):
+        except OSError, trio.ClosedResourceError:
             self._scope.cancel()
         except trio.BrokenResourceError:
             pass  # the other direction still delivers what has arrived
@@ -100,6 +100,6 @@ class _Splice:
         except OSError:
             # Keep reading: a server may have responded before it stopped accepting the request.
             self._has_socket_failed = True
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             self._scope.cancel()
         self._delivery_ended.set()

@@ -40,7 +40,7 @@ class LinkStreams:
         self._send = send
         self._unsent: bytes | None = None  # the frame that did not fit into the link
 
-    def schedule(self, stream_id: bytes, source: "LinkStream | bytes") -> None:
+    def schedule(self, stream_id: bytes, source: LinkStream | bytes) -> None:
         """Queue a stream or its final frame for sending, replacing any entry for `stream_id`."""
         self.waiting[stream_id] = source
         if self._unsent is None:

@@ -14,7 +14,7 @@ def thumbnail_of(photo):
         image.thumbnail((320, 320))
         small = io.BytesIO()
         ImageOps.exif_transpose(image).convert("RGB").save(small, "JPEG")
-    except (OSError, ValueError, SyntaxError, Image.DecompressionBombError):
+    except OSError, ValueError, SyntaxError, Image.DecompressionBombError:
         return None  # it is not an image, so remove the thumbnail of the previous photo
     return akshi.File(small, name="thumbnail.jpg")
 

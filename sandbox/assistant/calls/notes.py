@@ -99,11 +99,11 @@ class NoteChange:
 class NotePort(Protocol):
     """Writes to the owner's folders. Methods raise PortRefused."""
 
-    async def plan(self, task: "TaskRun", request: WriteRequest) -> NoteChange:
+    async def plan(self, task: TaskRun, request: WriteRequest) -> NoteChange:
         """Return what `request` would change."""
 
     async def write(
-        self, task: "TaskRun", number: int, request: WriteRequest, change: NoteChange
+        self, task: TaskRun, number: int, request: WriteRequest, change: NoteChange
     ) -> None:
         """Make exactly `change` for the host call `number`, and confirm it to the owner.
 
@@ -111,7 +111,7 @@ class NotePort(Protocol):
         task's limit.
         """
 
-    async def resume(self, task: "TaskRun", number: int) -> str | None:
+    async def resume(self, task: TaskRun, number: int) -> str | None:
         """Finish the call's write if a crash interrupted it. If it was made, return its path."""
 
 
@@ -136,7 +136,7 @@ def writable_folders(context: CallContext) -> list[str]:
     return [f"/{name}" for name in names if context.may_use(Use(Capability.FILESYSTEM, name))]
 
 
-def _is_owner(task: "TaskRun", ports: "Ports") -> bool:
+def _is_owner(task: TaskRun, ports: Ports) -> bool:
     return ports.permissions is not None and ports.permissions.is_owner(task)
 
 
@@ -219,7 +219,7 @@ class _WriteCall(HostCall):
     def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - override
         return Use(Capability.FILESYSTEM, mount_name(target))
 
-    def problem(self, task: "TaskRun", agent: AgentSpec, ports: "Ports") -> Fault | None:  # noqa: ARG002 - override
+    def problem(self, task: TaskRun, agent: AgentSpec, ports: Ports) -> Fault | None:  # noqa: ARG002 - override
         refusal = Fault(FaultCode.NOT_ALLOWED, "only the owner's tasks may write to a folder")
         return None if _is_owner(task, ports) else refusal
 

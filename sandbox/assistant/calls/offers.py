@@ -70,7 +70,7 @@ class OfferPort(OfferUsePort, Protocol):
         Later prompts omit that turn while the fact is private or deleted.
         """
 
-    def claim(self, task: "TaskRun", purpose: OfferPurpose, number: int) -> CleanInput | None:
+    def claim(self, task: TaskRun, purpose: OfferPurpose, number: int) -> CleanInput | None:
         """Reserve the task's one prompt for `purpose` for its call `number`.
 
         Return None if the prompt was answered, another call has it, or the turn was not recorded.
@@ -160,7 +160,7 @@ class RequestOffers(AskModel):
     def scope(self, target: str) -> str:
         return AskModel(_NO_PROMPT).scope(target)
 
-    def preview(self, agent: str, ports: "Ports") -> CallPreview:
+    def preview(self, agent: str, ports: Ports) -> CallPreview:
         return AskModel.preview(self, agent, ports) if self.prompt.messages else CallPreview()
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:

@@ -22,7 +22,7 @@ class RecallPort(Protocol):
     """Searches the conversations that a task's sender may read."""
 
     async def search(
-        self, task: "TaskRun", text: str, *, facts: list[str], timezone: str
+        self, task: TaskRun, text: str, *, facts: list[str], timezone: str
     ) -> Mapping[str, object]:
         """Return the conversation passages and the `facts` that best match `text`."""
 

@@ -65,7 +65,7 @@ class ScheduleReport(NamedTuple):
 class ScheduleChangePort(Protocol):
     """Changes an agent's schedules. A `when` of None cancels. Methods raise ActFailed."""
 
-    def conversational(self) -> "ScheduleChangePort":
+    def conversational(self) -> ScheduleChangePort:
         """Return the variant of this port that the assistant's tools use.
 
         See "Conversational calls" in docs/spec/schedules.md.
@@ -77,25 +77,25 @@ class ScheduleChangePort(Protocol):
     def search(self, agent: str, words: str, when: str | None) -> ScheduleSearch:
         """Return what `change` would affect, without changing it."""
 
-    def can_undo(self, task: "TaskRun", words: str, when: str | None) -> bool:
+    def can_undo(self, task: TaskRun, words: str, when: str | None) -> bool:
         """Return whether `change` needs no approval, because the owner can see and undo it."""
 
     def change(
-        self, task: "TaskRun", words: str, when: str | None, *, target: str, label: Label | None
+        self, task: TaskRun, words: str, when: str | None, *, target: str, label: Label | None
     ) -> ScheduleReport:
         """Cancel or move the schedule that `words` identify, if it still is `target`."""
 
     def may_pause(self, task_id: bytes) -> bool:
         """Return whether the task is the run of a watcher that can be paused."""
 
-    def pause(self, task: "TaskRun") -> str:
+    def pause(self, task: TaskRun) -> str:
         """Pause the watcher that started the task, and return a confirmation."""
 
-    async def set_zone(self, task: "TaskRun", name: str) -> str:
+    async def set_zone(self, task: TaskRun, name: str) -> str:
         """Set the time zone of the task's agent, and return a confirmation."""
 
 
-def _port(ports: "Ports", *, is_conversational: bool = False) -> ScheduleChangePort:
+def _port(ports: Ports, *, is_conversational: bool = False) -> ScheduleChangePort:
     port = require_port(own_ports(ports).schedule_changes, "this node has no schedules")
     return port.conversational() if is_conversational else port
 
@@ -144,14 +144,14 @@ class CancelMatch(ScheduleCall):
         require_max_length("the search", words, NAME_CHARS_MAX)
         return cls(words, is_conversational=_is_conversational(request))
 
-    def _changes(self, ports: "Ports") -> ScheduleChangePort:
+    def _changes(self, ports: Ports) -> ScheduleChangePort:
         return _port(ports, is_conversational=self.is_conversational)
 
     @property
     def shown_arguments(self) -> tuple[str, ...]:
         return (self.words,) if self.when is None else (self.words, self.when)
 
-    def preview(self, agent: str, ports: "Ports") -> CallPreview:
+    def preview(self, agent: str, ports: Ports) -> CallPreview:
         try:
             found = self._changes(ports).search(agent, self.words, self.when)
         except PortRefused as refused:
@@ -212,7 +212,7 @@ class PauseWatcher(NamingCall):
     past_tense = "paused its watcher"
     flow = no_flow  # the notice only reaches the watcher's conversation, with the run's label
 
-    def problem(self, task: "TaskRun", agent: AgentSpec, ports: "Ports") -> Fault | None:  # noqa: ARG002 - override
+    def problem(self, task: TaskRun, agent: AgentSpec, ports: Ports) -> Fault | None:  # noqa: ARG002 - override
         try:
             if _port(ports).may_pause(task.id):
                 return None

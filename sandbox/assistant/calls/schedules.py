@@ -62,32 +62,32 @@ class ScheduleRequest:
 class SchedulePort(Protocol):
     """Stores agents' schedules. Writes use the open transaction. Methods raise ActFailed."""
 
-    def check(self, task: "TaskRun", request: ScheduleRequest | None = None) -> None:
+    def check(self, task: TaskRun, request: ScheduleRequest | None = None) -> None:
         """Raise if the task may not use schedules, or if `request` cannot be granted."""
 
     def add(
         self,
-        task: "TaskRun",
+        task: TaskRun,
         request: ScheduleRequest,
         label: Label | None,
         typed_urls: str | None = None,
     ) -> str:
         """Store a schedule for the task's conversation, and return a confirmation."""
 
-    def listing(self, task: "TaskRun", timezone: str) -> str:
+    def listing(self, task: TaskRun, timezone: str) -> str:
         """Return the current time in `timezone`, and the agent's schedules."""
 
-    def label_of_listing(self, task: "TaskRun") -> Label:
+    def label_of_listing(self, task: TaskRun) -> Label:
         """Return the data flow label of the texts in `listing`."""
 
-    def cancel(self, task: "TaskRun", name: str) -> str:
+    def cancel(self, task: TaskRun, name: str) -> str:
         """Remove one of the agent's schedules, and return a confirmation."""
 
-    def can_undo_cancel(self, task: "TaskRun", name: str) -> bool:
+    def can_undo_cancel(self, task: TaskRun, name: str) -> bool:
         """Return whether `cancel` needs no approval, because the owner can see and undo it."""
 
 
-def _port(ports: "Ports") -> SchedulePort:
+def _port(ports: Ports) -> SchedulePort:
     return require_port(own_ports(ports).schedules, "this node has no schedules")
 
 
@@ -136,7 +136,7 @@ class ScheduleCall(CallWithoutTarget):
     def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - override
         return Use(Capability.INFERENCE, is_any=True)
 
-    def problem(self, task: "TaskRun", agent: AgentSpec, ports: "Ports") -> Fault | None:  # noqa: ARG002 - override
+    def problem(self, task: TaskRun, agent: AgentSpec, ports: Ports) -> Fault | None:  # noqa: ARG002 - override
         try:
             _port(ports).check(task, self._request())
         except PortRefused as refused:

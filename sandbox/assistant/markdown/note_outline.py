@@ -149,7 +149,7 @@ def _item_end(indents: Sequence[int | None], start: int, end: int) -> int:
     return end
 
 
-def _count_block(state: "StateBlock", _start: int, _end: int, _silent: bool) -> bool:
+def _count_block(state: StateBlock, _start: int, _end: int, _silent: bool) -> bool:
     """A parser rule that matches nothing, and only enforces the limits. Raises TooComplex."""
     state.env["blocks"] += 1
     if state.env["blocks"] > BLOCKS_MAX or state.level > 2 * _DEPTH_MAX:
@@ -157,7 +157,7 @@ def _count_block(state: "StateBlock", _start: int, _end: int, _silent: bool) -> 
     return False
 
 
-def _line_of_text(state: "StateBlock", start: int, end: int, silent: bool) -> bool:
+def _line_of_text(state: StateBlock, start: int, end: int, silent: bool) -> bool:
     """Parse one line as a paragraph, which absorbs no lines but those of an HTML comment."""
     from markdown_it.rules_block import lheading
 
@@ -168,7 +168,7 @@ def _line_of_text(state: "StateBlock", start: int, end: int, silent: bool) -> bo
     return True
 
 
-def _last_line_of_comment(state: "StateBlock", start: int) -> int:
+def _last_line_of_comment(state: StateBlock, start: int) -> int:
     """Return the line that closes an HTML comment that is open after `start`, or else `start`."""
     line = _CODE_SPAN.sub("", state.src[state.bMarks[start] : state.eMarks[start]])
     ends: list[int] = state.env["comment_ends"]
@@ -182,7 +182,7 @@ def _last_line_of_comment(state: "StateBlock", start: int) -> int:
 
 
 @cache
-def _parser() -> "MarkdownIt":
+def _parser() -> MarkdownIt:
     """Build the parser on first use, because importing it would slow down every node's start."""
     from markdown_it import MarkdownIt
 

@@ -103,7 +103,7 @@ def _is_one_word(pair: str) -> bool:
 
 def common_prefix_length(first: Sequence[str], second: Sequence[str]) -> int:
     """Return the length of the common prefix."""
-    return len(list(takewhile(bool, map(operator.eq, first, second))))
+    return len(list(takewhile(bool, map(operator.eq, first, second, strict=False))))
 
 
 def _keep_spelling(new: str, old: str, found: str) -> str:

@@ -43,7 +43,7 @@ def offers_in(
 def _offer_in(purpose: OfferPurpose, call: Mapping[str, str]) -> OfferedCall | None:
     try:
         arguments: Any = json.loads(call["arguments"])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if call["name"] != purpose or not isinstance(arguments, dict):
         return None

@@ -68,6 +68,6 @@ def _read_page(request: str, tools: Sequence[Tool]) -> str | None:
         if fault.code in ("cancelled", "approval-denied"):  # the model would only ask again
             raise
         return None
-    except (NotCalled, ValueError):  # the model gets this error if it calls the tool itself
+    except NotCalled, ValueError:  # the model gets this error if it calls the tool itself
         return None
     return text if isinstance(text, str) and not isinstance(text, NoPage) else None

@@ -42,7 +42,7 @@ def _quantised(vector: Sequence[float]) -> bytes:
 
 def cosine(first: bytes, second: bytes) -> float:
     one, two = (memoryview(vector).cast("b").tolist() for vector in (first, second))
-    return float(sum(map(mul, one, two)) / (math.hypot(*one) * math.hypot(*two)))
+    return float(sum(map(mul, one, two, strict=False)) / (math.hypot(*one) * math.hypot(*two)))
 
 
 def by_sentence(asked: bytes, texts: Sequence[str]) -> dict[str, float]:

@@ -34,7 +34,7 @@ class Passage:
         return self.path[1:] + (f", page {self.page}" if self.page else "")
 
 
-def passages_of(path: str, document: "akshi.Document") -> Iterator[Passage]:
+def passages_of(path: str, document: akshi.Document) -> Iterator[Passage]:
     """Split `document` into passages of about PASSAGE_CHARS characters.
 
     Passages end at paragraph, sentence or row boundaries. Each starts with its section's heading

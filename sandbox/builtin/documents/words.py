@@ -54,7 +54,7 @@ def _pairs(run: str) -> list[str]:
 
     Single characters that can be words are also included.
     """
-    return [*map(add, run, run[1:]), *(_SYLLABLE.findall(run) if run[1:] else run)]
+    return [*map(add, run, run[1:], strict=False), *(_SYLLABLE.findall(run) if run[1:] else run)]
 
 
 def is_unspaced(word: str) -> bool:

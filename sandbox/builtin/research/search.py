@@ -75,7 +75,7 @@ def search(kind: str, url: str, query: str) -> list[Hit]:
         raise SearchFailed(failed)
     try:
         answer = response.json()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         why = f"the search service at {url} did not answer with JSON; check its URL"
         raise SearchFailed(why, is_lasting=True) from None
     return hits_in(kind, answer)

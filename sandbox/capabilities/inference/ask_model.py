@@ -81,7 +81,7 @@ class ModelPort(Protocol):
         """
 
     async def prompt(
-        self, agent: str, route: Route, prompt: Prompt, *, stop_reason: "StopCheck"
+        self, agent: str, route: Route, prompt: Prompt, *, stop_reason: StopCheck
     ) -> ModelAnswer:
         """Send the prompt, and return the model's response with the node's secrets redacted."""
 
@@ -158,7 +158,7 @@ class AskModel(CallWithoutTarget):
         passed = self.prompt.original.passed if self.prompt.original else None
         return tuple(dict.fromkeys((*self.prompt.fields, *(passed.fields if passed else ()))))
 
-    def preview(self, agent: str, ports: "Ports") -> CallPreview:
+    def preview(self, agent: str, ports: Ports) -> CallPreview:
         if ports.models is None:
             return CallPreview()
         try:

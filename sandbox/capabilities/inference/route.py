@@ -29,12 +29,12 @@ class Price:
     million_out: Money
     million_cached: Money | None = None
     million_written: Money | None = None
-    tiers: "tuple[tuple[int, Price], ...]" = ()
+    tiers: tuple[tuple[int, Price], ...] = ()
 
     def __post_init__(self) -> None:
         assert self.million_in.currency == self.million_out.currency, "checked by the reader"
 
-    def with_writes(self, percent: int) -> "Price":
+    def with_writes(self, percent: int) -> Price:
         """Return a copy in which prompt cache writes cost `percent` percent of the input price.
 
         If the owner configured a write price, it is used instead, provided that `percent` is at
@@ -61,7 +61,7 @@ class Price:
             for cache_use in ({}, {"cached": count}, {"written": count})
         )
 
-    def at(self, tokens_in: int) -> "Price":
+    def at(self, tokens_in: int) -> Price:
         """Return the price tier for a prompt of `tokens_in` tokens."""
         return next((price for above, price in reversed(self.tiers) if tokens_in > above), self)
 
@@ -127,18 +127,18 @@ class Route:
     is_crowded: bool = field(default=False, compare=False, kw_only=True)
     is_passed: bool = False
     cache_percent: int = 0
-    plain: "Route | None" = field(default=None, compare=False)
+    plain: Route | None = field(default=None, compare=False)
     tokens_in: int | None = field(default=None, compare=False)
     price_percent: int = 100
     restrictions: Table = field(default_factory=dict, compare=False)
-    wide: "Route | None" = field(default=None, compare=False)
+    wide: Route | None = field(default=None, compare=False)
 
     @property
     def is_lowered(self) -> bool:
         """Whether the output limit is lower than the prompt requested."""
         return self.max_tokens < (self.wanted_tokens or 0)
 
-    def within(self, room: Headroom) -> "Route":
+    def within(self, room: Headroom) -> Route:
         """Return a variant of this model route that is adjusted to the remaining budget, `room`.
 
         The output token limit is lowered if necessary, but not below TOKENS_MIN, so the result may

@@ -85,7 +85,7 @@ class Profile:
             "skills": [skill.as_json() for skill in self.skills],
         }
 
-    def over(self, other: "Profile") -> "Profile":
+    def over(self, other: Profile) -> Profile:
         """Return this profile with its empty fields filled in from `other`."""
         return Profile(
             self.description or other.description,

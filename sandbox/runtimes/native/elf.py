@@ -28,6 +28,6 @@ def loader_of(path: str) -> str | None:
                 if kind == _PT_INTERP:
                     name = os.pread(file.fileno(), _PATH_BYTES_MAX, offset)
                     return os.fsdecode(name.partition(b"\0")[0]) or None
-    except (OSError, OverflowError, struct.error):
+    except OSError, OverflowError, struct.error:
         return None
     return None

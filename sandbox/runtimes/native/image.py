@@ -88,9 +88,9 @@ class NativeImage:
     hide_thoughts: bool = False  # if true, an A2A server's reasoning is left out of its results
     utc: bool = False  # if true, the machine's time zone is hidden
     is_draft: bool = False  # if true, an A2A server's card is not published
-    code: "RunnerCode | None" = None  # set if the runner loads the agent
+    code: RunnerCode | None = None  # set if the runner loads the agent
     processes: WarmProcesses | None = None  # likewise
-    data: "tuple[DataFolder, ...]" = ()  # only set in the copy for one of the runner's processes
+    data: tuple[DataFolder, ...] = ()  # only set in the copy for one of the runner's processes
 
     @property
     def contents(self) -> str:
@@ -168,7 +168,7 @@ class NativeImage:
         assert self.machine is not None, "tier 3 never runs without its machine"
         return self.machine.around(program, a2a_port=self.a2a_port)
 
-    def _with_runner(self, program: JailPolicy, code: "RunnerCode", channel: int) -> JailPolicy:
+    def _with_runner(self, program: JailPolicy, code: RunnerCode, channel: int) -> JailPolicy:
         from sandbox.runtimes.native.runner.files import ARGUMENTS, runner_files
 
         return program._replace(

@@ -112,7 +112,7 @@ class ProgramOutput:
         try:
             await program.stdin.send_all(text)
             await program.stdin.aclose()
-        except (trio.BrokenResourceError, trio.ClosedResourceError):
+        except trio.BrokenResourceError, trio.ClosedResourceError:
             return  # the program closed stdin
 
     async def _read_answer(self, program: Program) -> None:
@@ -129,7 +129,7 @@ class ProgramOutput:
                     break
             nursery.cancel_scope.cancel()
 
-    async def _log_answer(self, lines: "_LogLines") -> None:
+    async def _log_answer(self, lines: _LogLines) -> None:
         """Log the buffered stdout, once the program turns out to be a long-running server.
 
         Only a program that exits after one task returns its result on stdout.
@@ -176,5 +176,5 @@ async def _piece(stream: trio.abc.ReceiveStream, share: LoopShare) -> bytes:
     await share.settle()
     try:
         return bytes(await stream.receive_some(_READ_BYTES))
-    except (trio.BrokenResourceError, trio.ClosedResourceError):
+    except trio.BrokenResourceError, trio.ClosedResourceError:
         return b""

@@ -136,7 +136,7 @@ class ProgramProcess:
         self._is_read_only = False  # whether the workspace is mounted read-only
         self._has_exited = False  # the program exited on its own
 
-    def _new_relay(self) -> "PostgresRelay":
+    def _new_relay(self) -> PostgresRelay:
         from sandbox.runtimes.native.loopback.postgres.relay import PostgresRelay
 
         image = self.image

@@ -128,7 +128,7 @@ def _explained(level: str, spaces: str) -> NativeJail:
 class Program:
     """A running program in its jail, with the pipes `stdin`, `stdout` and `stderr`."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]", lifeline: int) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], lifeline: int) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
         assert process.stderr is not None

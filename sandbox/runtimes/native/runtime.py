@@ -47,7 +47,7 @@ class NativeRuntime:
     command: Sequence[str] = COMMAND
     microvms: MicrovmHost | None = None  # for tier 3 agents
     on_card: Callable[[str, Profile], None] = lambda _agent, _card: None
-    code: "RunnerCodePort | None" = None  # for agents that use the runner
+    code: RunnerCodePort | None = None  # for agents that use the runner
     requires_microvm: bool = False
     warm_memory_mb: int | None = None  # their memory budget; defaults to half of the machine's
 
@@ -102,7 +102,7 @@ class NativeRuntime:
             utc=agent.utc,
         )
 
-    def image_of(self, agent: AgentSpec, code: "RunnerCode") -> NativeImage:
+    def image_of(self, agent: AgentSpec, code: RunnerCode) -> NativeImage:
         from sandbox.runtimes.native.warm.pool import RunnerGroup, RunnerPool
 
         if self.runners is None:

@@ -44,7 +44,7 @@ class ProcessTable:
         self._jailer = jailer
         self._workers: dict[ProgramTask, NativeWorker] = {}
 
-    def place(self, task: ProgramTask, worker: "NativeWorker") -> ProgramProcess:
+    def place(self, task: ProgramTask, worker: NativeWorker) -> ProgramProcess:
         """Assign `task` to a suitable process, starting one if needed, and return the process."""
         image = worker.image
         process = next(

@@ -387,7 +387,7 @@ class Host:
 def _url_of(request: object) -> str:
     try:
         return str(json.loads(str(request))["url"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return ""  # a malformed request goes to the test's handler
 
 

@@ -162,7 +162,7 @@ class Message(_WithParts):
         vars(self).update(parts=parts, role=role, message_id=message_id, metadata=metadata or {})
 
     @classmethod
-    def read(cls, message: Json) -> "Message":
+    def read(cls, message: Json) -> Message:
         """Create an instance from an A2A Message in JSON form."""
         role = "agent" if message.get("role") == "ROLE_AGENT" else "user"
         return cls(message["parts"], role, message.get("messageId", ""), message.get("metadata"))
@@ -193,7 +193,7 @@ class Task(_WithParts):
     reference_task_ids: tuple[str, ...] = ()
 
     @classmethod
-    def parse(cls, text: str) -> "Task":
+    def parse(cls, text: str) -> Task:
         """Parse the JSON task that the node passes to an agent."""
         task = json.loads(text)
         principal = task.get("principal", task["from"])
@@ -209,7 +209,7 @@ class Task(_WithParts):
         return list(_current().history())
 
     @cached_property
-    def entries(self) -> list["Entry"]:
+    def entries(self) -> list[Entry]:
         """The journal entries to handle, if a schedule with `--entries` started this task."""
         name = self.metadata.get("entries_of")
         return list(_current()._entries(name)) if name else []
@@ -312,7 +312,7 @@ class Document:
     pages: int = 0
 
     @classmethod
-    def read(cls, answer: Json) -> "Document":
+    def read(cls, answer: Json) -> Document:
         """Create an instance from the document reader's JSON result."""
         sections = [Section(**section) for section in answer["sections"]]
         notes = [Note(**note) for note in answer["notes"]]
@@ -354,11 +354,11 @@ class ToolCall:
     extra: Json | None = None
 
     @classmethod
-    def read(cls, call: Json) -> "ToolCall":
+    def read(cls, call: Json) -> ToolCall:
         """Create an instance from a tool call in a model's JSON response."""
         try:
             arguments = json.loads(call["arguments"])
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             arguments = None
         if not isinstance(arguments, dict):
             arguments = call["arguments"]
@@ -439,7 +439,7 @@ class Entry:
     is_in_future = False
 
     @classmethod
-    def read(cls, entry: Json) -> "Entry":
+    def read(cls, entry: Json) -> Entry:
         """Create an instance from a journal entry in JSON form."""
         given: list[Any] = list(map(entry.get, ("author", "at_ms", "score", "place", "record")))
         given.append(tuple(entry.get("files", ())))
@@ -658,7 +658,7 @@ def text_in(block: Json) -> str | None:
     if kind.startswith("text/") or kind.endswith(("json", "xml", "yaml")):
         try:
             return binascii.a2b_base64(resource["blob"]).decode()
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             return None
     return None
 
@@ -693,7 +693,7 @@ def _is_redundant(data: Any, texts: list[str], *others: object) -> bool:
 def _value_in(text: str) -> Any:
     try:
         return json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 

@@ -159,7 +159,7 @@ class FileTable:
     def named(self, stored: str) -> FileRow | None:
         return next(iter(self.select("stored = ?", (stored,))), None)
 
-    def description(self, row: FileRow) -> "EntryFile | None":
+    def description(self, row: FileRow) -> EntryFile | None:
         """Return what a file's entry says about it, or None if a repair has lost that entry."""
         data = self._db.value(_ENTRY, row.place) or self._db.value(_COPY, row.place)
         return None if data is None else _files_of(Entry.parse(data))[row.number]
@@ -255,7 +255,7 @@ def may_have_files(data: bytes) -> bool:
     return b" +2\x04" in data or b'{"file":true,' in data
 
 
-def _files_of(entry: Entry) -> "Sequence[EntryFile]":
+def _files_of(entry: Entry) -> Sequence[EntryFile]:
     from sync.journal.content import content_of
 
     return content_of(entry.originator, entry.tag, entry.text).files

@@ -70,7 +70,7 @@ class CutsInForce:
         cuts = (adopted for of_node in self.by_node.values() for adopted in of_node)
         return [adopted for adopted in cuts if adopted.cut.after_ms is not None]
 
-    def changed_nodes(self, other: "CutsInForce") -> list[bytes]:
+    def changed_nodes(self, other: CutsInForce) -> list[bytes]:
         def places(standing: CutsInForce, node: bytes) -> set[EntryPlace]:
             return {adopted.place for adopted in standing.by_node.get(node, ())}
 

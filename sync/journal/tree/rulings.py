@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final
 
 from sync.errors import JournalError
 from sync.journal.entry import SIZE_MAX, EntryPlace
@@ -80,7 +80,7 @@ class NodeCut:
         words += (str(EntryPlace(log, size)) for log, size in self.sizes.items())
         return " ".join(words)
 
-    def split(self) -> list["NodeCut"]:
+    def split(self) -> list[NodeCut]:
         """Return the parts that fit in one entry each. Logs beyond the last part are left out."""
         sizes = list(self.sizes.items())[: LOGS_MAX * PARTS_MAX]
         starts = range(0, max(len(sizes), 1), LOGS_MAX)
@@ -103,7 +103,7 @@ class Apply:
         return f"apply {self.log.hex()}:{self.start}-{self.stop}"
 
 
-Ruling: TypeAlias = EntryErasure | Retirement | Naming | NodeCut
+type Ruling = EntryErasure | Retirement | Naming | NodeCut
 
 
 def parse_ruling(tag: str, text: str) -> Ruling | Apply:

@@ -39,9 +39,9 @@ class TrimmingProcess(Process):
     until it can write again.
     """
 
-    world: "KeepWorld"
+    world: KeepWorld
 
-    def __init__(self, world: "KeepWorld", site: Site, epoch: bytes) -> None:
+    def __init__(self, world: KeepWorld, site: Site, epoch: bytes) -> None:
         self._has_failed = False
         self._written = site.disk.written
         self._waiting: dict[bytes, deque[Callable[[], None]]] = {}

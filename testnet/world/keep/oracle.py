@@ -25,7 +25,7 @@ class ObservedArrival(NamedTuple):
 class KeepOracle:
     """Follows each entry on each node. Its methods raise PromiseBroken."""
 
-    def __init__(self, world: "KeepWorld") -> None:
+    def __init__(self, world: KeepWorld) -> None:
         self._world = world
         self._stored: dict[Site, set[EntryPlace]] = defaultdict(set)
         self._own: dict[Site, set[EntryPlace]] = defaultdict(set)

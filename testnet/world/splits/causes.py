@@ -37,7 +37,7 @@ class SplitCauses:
         forged: The entries that were written there after the theft, and when.
     """
 
-    def __init__(self, world: "SplitWorld") -> None:
+    def __init__(self, world: SplitWorld) -> None:
         self._world = world
         self._dice = world.dice
         self.thief: Site | None = None

@@ -23,7 +23,7 @@ NO_HOME = Path("/nonexistent")  # has no trust file, so the store starts empty
 class SimulatedTrust(TrustManager):
     """A trust file in the memory of `world`. Like the real one, it survives a power loss."""
 
-    def __init__(self, world: "SplitWorld", site: Site) -> None:
+    def __init__(self, world: SplitWorld, site: Site) -> None:
         super().__init__(NO_HOME, now_ms=lambda: world.agenda.moment().wall_ms)
         self._world = world
         self._site = site
@@ -41,9 +41,9 @@ class TrustingProcess(Process):
         greeted_by: The peers whose hello has arrived on the current link.
     """
 
-    world: "SplitWorld"
+    world: SplitWorld
 
-    def __init__(self, world: "SplitWorld", site: Site, epoch: bytes) -> None:
+    def __init__(self, world: SplitWorld, site: Site, epoch: bytes) -> None:
         self.manager = SimulatedTrust(world, site)
         self._policy = PeerPolicy({}, journals=(), me=site.me, trust=self.manager)
         super().__init__(world, site, epoch)

@@ -30,7 +30,7 @@ ShownByAuthor = defaultdict[JournalNode, set[EntryPlace]]
 class SplitOracle:
     """Observes a `SplitWorld`, and raises `PromiseBroken` when one of the rules is violated."""
 
-    def __init__(self, world: "SplitWorld") -> None:
+    def __init__(self, world: SplitWorld) -> None:
         self._world = world
         self._check = world.oracle.check
         self._nodes = {key: site.me for site in world.sites for key in site.keys()}  # noqa: SIM118

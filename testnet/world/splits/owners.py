@@ -28,7 +28,7 @@ NO_COMMAND = frozenset(
 class SimulatedOwners:
     """The owners of all nodes except the stolen one."""
 
-    def __init__(self, world: "SplitWorld") -> None:
+    def __init__(self, world: SplitWorld) -> None:
         self._world = world
         self._oracle = world.split_oracle
         self._followed: set[tuple[Site, Advice]] = set()

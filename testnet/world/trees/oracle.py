@@ -39,7 +39,7 @@ class EntryPromise(NamedTuple):
 class TreeOracle:
     """Observes a `TreeWorld`. `forged` has the entries that were written after the theft."""
 
-    def __init__(self, world: "TreeWorld") -> None:
+    def __init__(self, world: TreeWorld) -> None:
         self._world = world
         self._written: dict[EntryPlace, WrittenEntry] = {}
         self._promises: list[EntryPromise] = []

@@ -41,7 +41,7 @@ class TreeStory:
         cleaner: The node that erases the record `CLEANED`, if any.
     """
 
-    def __init__(self, world: "TreeWorld", plot: Plot) -> None:
+    def __init__(self, world: TreeWorld, plot: Plot) -> None:
         self._world = world
         self._dice = world.dice
         self.plot = plot

@@ -33,10 +33,9 @@ def test_digest_and_key_depend_only_on_the_pins():
     assert len(set(map(environment_key, locks))) == len(locks)
 
 
-def test_key_is_the_released_one_even_while_another_thread_loads_sysconfig(monkeypatch):
+def test_key_is_the_released_one():
     abi = sysconfig.get_config_var("SOABI")
     facts = (LOCK.digest, sysconfig.get_platform(), abi, str(base_interpreter()))
-    monkeypatch.setattr(sysconfig, "get_config_vars", dict)  # Python 3.11 fills it without a lock
     assert environment_key(LOCK) == hashlib.sha256(repr(facts).encode()).hexdigest()[:32]
 
 

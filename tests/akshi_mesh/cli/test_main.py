@@ -173,7 +173,7 @@ def test_commands_import_only_what_they_need(home: Home) -> None:
 
 
 @pytest.fixture
-def hanging_process(home: Home) -> Iterator["subprocess.Popen[bytes]"]:
+def hanging_process(home: Home) -> Iterator[subprocess.Popen[bytes]]:
     """Yield a process that holds the home's lock and socket but never responds, like a
     hung node.
     """
@@ -196,7 +196,7 @@ def hanging_process(home: Home) -> Iterator["subprocess.Popen[bytes]"]:
 
 
 def test_stop_kills_hung_node(
-    hanging_process: "subprocess.Popen[bytes]", capsys: pytest.CaptureFixture[str]
+    hanging_process: subprocess.Popen[bytes], capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The node gets one second to respond before it is killed."""
     assert main(["stop", "--json"]) == 0

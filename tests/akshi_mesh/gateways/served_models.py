@@ -50,7 +50,7 @@ class Served:
     provider: Provider
     ending: ExitStack  # closes the clients
 
-    def client(self, name: str, *allow: str, spend: str = "") -> "OpenAI":
+    def client(self, name: str, *allow: str, spend: str = "") -> OpenAI:
         """Return the official client, with a token for these models."""
         from openai import OpenAI  # takes seconds, so it is not imported during collection
 

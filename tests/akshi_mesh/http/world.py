@@ -134,7 +134,7 @@ async def serving(
                 server.requests.append(request)
                 if not await talk(stream, request):
                     return
-        except (trio.BrokenResourceError, ssl.SSLError):
+        except trio.BrokenResourceError, ssl.SSLError:
             pass
         finally:
             server.open -= 1

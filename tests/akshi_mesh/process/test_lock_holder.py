@@ -19,14 +19,14 @@ HERE = LockHolder.here("node")
 
 
 @pytest.fixture
-def other() -> Iterator["subprocess.Popen[bytes]"]:
+def other() -> Iterator[subprocess.Popen[bytes]]:
     """Yield an unrelated process, which must survive."""
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as child:
         yield child
         child.kill()
 
 
-def holder_of(process: "subprocess.Popen[bytes]") -> LockHolder:
+def holder_of(process: subprocess.Popen[bytes]) -> LockHolder:
     """The record that `process` would write."""
     program = "import sys; from akshi_mesh.process import home; "
     program += "print(home._started_ticks(sys.argv[1]))"
@@ -34,7 +34,7 @@ def holder_of(process: "subprocess.Popen[bytes]") -> LockHolder:
     return replace(HERE, pid=process.pid, started_ticks=int(started))
 
 
-def test_signal_reaches_recorded_process(other: "subprocess.Popen[bytes]") -> None:
+def test_signal_reaches_recorded_process(other: subprocess.Popen[bytes]) -> None:
     holder = holder_of(other)
     assert holder.is_running
     assert holder.send_signal(signal.SIGKILL)
@@ -52,7 +52,7 @@ def test_signal_reaches_recorded_process(other: "subprocess.Popen[bytes]") -> No
     ],
 )
 def test_signal_skips_a_process_that_reuses_the_pid(
-    other: "subprocess.Popen[bytes]", difference: dict[str, str]
+    other: subprocess.Popen[bytes], difference: dict[str, str]
 ) -> None:
     holder = replace(holder_of(other), **difference)  # type: ignore[arg-type]
     assert not holder.is_running
@@ -82,7 +82,7 @@ def test_lock_holder_parse_ignores_invalid_lines(record: bytes) -> None:
 
 @pytest.mark.parametrize("difference", [{"started_ticks": 1}, {"host": "another"}])
 def test_on_macos_signal_skips_a_process_that_reuses_the_pid(
-    other: "subprocess.Popen[bytes]", difference: dict[str, str], monkeypatch: pytest.MonkeyPatch
+    other: subprocess.Popen[bytes], difference: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(home, "LINUX", False)
     holder = replace(LockHolder.here("node"), pid=other.pid)

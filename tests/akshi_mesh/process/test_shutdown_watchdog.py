@@ -88,8 +88,8 @@ def program(
     ends: bool = True,
     line: str = "runs",
     grace_s: float = NEVER_S,
-    start: type["subprocess.Popen[bytes]"] = Fork,
-) -> Iterator["subprocess.Popen[bytes]"]:
+    start: type[subprocess.Popen[bytes]] = Fork,
+) -> Iterator[subprocess.Popen[bytes]]:
     text = _PROGRAM.format(then=then, first=first, last=last, ends=ends, grace_s=grace_s)
     process = start([sys.executable, "-c", text], stdout=subprocess.PIPE)
     try:
@@ -104,7 +104,7 @@ def program(
         process.stdout.close()
 
 
-def end_of(process: "subprocess.Popen[bytes]", number: int = signal.SIGTERM) -> tuple[int, str]:
+def end_of(process: subprocess.Popen[bytes], number: int = signal.SIGTERM) -> tuple[int, str]:
     """Send the signal, and return the exit code and the output that followed."""
     assert process.stdout is not None
     process.send_signal(number)

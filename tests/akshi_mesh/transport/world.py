@@ -161,7 +161,7 @@ class MemoryTransport:
     scheme: ClassVar = "memory"
     line: Line | None = None  # used for outbound connections
 
-    def __init__(self, network: "dict[int, MemoryTransport]", authenticator: Authenticator) -> None:
+    def __init__(self, network: dict[int, MemoryTransport], authenticator: Authenticator) -> None:
         self._network = network
         self._authenticator = authenticator
 
@@ -217,7 +217,7 @@ class Node:
         self.sink = RecordingSink()
         self.links = self.make({})
 
-    def dial(self, other: "Node", *addresses: Address) -> None:
+    def dial(self, other: Node, *addresses: Address) -> None:
         """Keep a link to `other`, at these addresses in order, or in memory by default."""
         for address in reversed(addresses or (at(other),)):
             self.addresses.suggest(other.pk, address, source=str(address))

@@ -38,7 +38,7 @@ class Process:
                 self._count = 0
                 text = await self._world.guest(self, int(json.loads(run.task)["id"], 16))
                 self._to_node.send_nowait(GuestReturned(True, json.dumps([{"text": text}]), 1))
-        except (trio.EndOfChannel, trio.ClosedResourceError):
+        except trio.EndOfChannel, trio.ClosedResourceError:
             pass
 
     def start(self, function, *arguments, is_started=True):

@@ -180,7 +180,7 @@ def test_parameters_follow_the_signature_of_read() -> None:
 
     class WithArguments(HostCall):
         @classmethod
-        def read(cls, _name: str, _count: int, _options: object) -> "WithArguments":
+        def read(cls, _name: str, _count: int, _options: object) -> WithArguments:
             return cls()
 
     assert WithoutArguments.parameters == ()

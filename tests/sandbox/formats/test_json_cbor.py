@@ -48,7 +48,7 @@ def test_encode_writes_canonical_cbor(value: Any) -> None:
 def test_decode_round_trips_or_rejects_arbitrary_bytes(data: bytes) -> None:
     try:
         value = json_cbor.loads(data)
-    except (ProtocolBroken, MalformedInput):
+    except ProtocolBroken, MalformedInput:
         return
     assert json_cbor.dumps(value) == data
 

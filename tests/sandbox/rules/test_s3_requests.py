@@ -272,7 +272,7 @@ def test_any_request_is_refused_or_stays_in_the_prefix_on_a_lenient_server(
     query = "&".join(f"{key}={head}{tail}" for key, head, tail in parameters)
     try:
         request = recognized(f"{method} /prices{start}{name}?{query}")
-    except (MalformedInput, S3Refusal):
+    except MalformedInput, S3Refusal:
         return
     if request.is_answered_locally or request.operation is S3Operation.HEAD_BUCKET:
         return

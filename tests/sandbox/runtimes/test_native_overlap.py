@@ -51,7 +51,7 @@ class World:
         self.replies: dict[int, str] = {}
         self.written = ""
 
-    async def start(self, code: str, **changes: Any) -> "World":
+    async def start(self, code: str, **changes: Any) -> World:
         rules = (EndpointRule.parse("GET http://example.org"),)
         changes = {"endpoints": rules, "memory_mb": 512, "capabilities": ONLY_WEB} | changes
         await self.clerk.start(native(self.folder, code, **changes))

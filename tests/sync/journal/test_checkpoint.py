@@ -198,7 +198,7 @@ values = st.recursive(
 
 
 @given(
-    st.integers(0, len(get_args(messages.Message))),
+    st.integers(0, len(get_args(messages.Message.__value__))),
     st.dictionaries(st.integers(1, 8), values, max_size=6),
 )
 def test_message_parse_round_trips_or_rejects_arbitrary_fields(

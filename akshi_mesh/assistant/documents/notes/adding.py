@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from akshi_mesh.context.home_hooks import CopiedNote
 
 
-def add_note(note: "CopiedNote", *, is_preview: bool) -> str:
+def add_note(note: CopiedNote, *, is_preview: bool) -> str:
     """Add the file, and return its path in the folder, or "" if it is already there.
 
     A backup may only add files that an agent could write. If another file has the same name, the

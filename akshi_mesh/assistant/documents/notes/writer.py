@@ -66,7 +66,7 @@ class NoteWriter:
             with self.ports.memory.transaction(durable=True):
                 change_id = self.log.begin(cause, file, swap, draft.reversals)
                 on_begin(change_id)
-        except (OSError, PortRefused):
+        except OSError, PortRefused:
             await trio.to_thread.run_sync(file.clear)
             raise
         with as_unknown():

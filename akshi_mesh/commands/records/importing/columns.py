@@ -344,7 +344,7 @@ def _structured(kind: str, text: str) -> Any:
             if kind != "boolean":
                 _check_digits(text)
             return value
-    except (MalformedInput, Mismatch):
+    except MalformedInput, Mismatch:
         pass
     noun = "JSON value" if kind == "json" else kind
     raise BadCell(f"{quoted(text)} is not a valid {noun}", hint=EMPTY_HINT)

@@ -52,7 +52,7 @@ class IdReader:
 
     def read(self, parts: Sequence[object]) -> str:
         """Return the ID that a row names. Raises UsageError or JournalError."""
-        texts = list(map(self._text, parts, self._options.id_columns))
+        texts = list(map(self._text, parts, self._options.id_columns, strict=False))
         text = texts[0]
         if len(texts) > 1:
             text = _joined(map(self._key, texts) if self._options.clean_ids else texts)
@@ -66,7 +66,11 @@ class IdReader:
 
     def as_written(self, parts: Sequence[object]) -> str:
         """Return an ID of several parts without cleaning them, or "" if it has only one."""
-        return _joined(map(self._text, parts, self._options.id_columns)) if len(parts) > 1 else ""
+        return (
+            _joined(map(self._text, parts, self._options.id_columns, strict=False))
+            if len(parts) > 1
+            else ""
+        )
 
     def _text(self, part: object, column: str) -> str:
         if type(part) is float and part.is_integer() and abs(part) < _EXACT_MAX:

@@ -76,7 +76,7 @@ def _json_items(file: InputFile, start: bytes, options: ImportOptions) -> Iterat
                 yield from items_of(text, file.name)
             return
         document = _document(file, encoding) if options.file.suffix.lower() == ".json" else None
-    except (UnicodeError, LookupError):
+    except UnicodeError, LookupError:
         why = f"could not read {file.name} as {encoding}; nothing was written"
         raise UsageError(why, hint="save it as UTF-8, or add --encoding") from None
     if isinstance(document, dict):

@@ -87,7 +87,7 @@ operations = Operations("agents")
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def add_builtin(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     builtin: str,
     name: str,
     *,
@@ -131,7 +131,7 @@ async def add_builtin(
 
 
 @operations.reads()
-async def settings(agents: "AgentService", name: str) -> AssistantSettings | None:
+async def settings(agents: AgentService, name: str) -> AssistantSettings | None:
     """Return the settings of a built-in assistant, or None for any other agent."""
     from sandbox.builtin import ASSISTANT
 
@@ -143,7 +143,7 @@ async def settings(agents: "AgentService", name: str) -> AssistantSettings | Non
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def configure(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     name: str,
     *,
     instructions: str | None = None,
@@ -169,7 +169,7 @@ async def configure(
 
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)
-async def askable(agents: "StoppedAgents", agent: str) -> list[AskableAgent]:
+async def askable(agents: StoppedAgents, agent: str) -> list[AskableAgent]:
     """List the agents that an agent may ask, and the other agents on your devices."""
     from akshi_mesh.features.agents.changes import peers
 
@@ -177,14 +177,14 @@ async def askable(agents: "StoppedAgents", agent: str) -> list[AskableAgent]:
 
 
 @operations.reads(offline=True)
-async def web(agents: "StoppedAgents", agent: str) -> WebAccess:
+async def web(agents: StoppedAgents, agent: str) -> WebAccess:
     """Show whether an agent may read the public web, and which search service it uses."""
     return await agents.local.run(setup_of(agents.local).web_access, agent)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def set_web(
-    agents: "StoppedAgents", agent: str, *, enabled: bool = True, search: str | None = None
+    agents: StoppedAgents, agent: str, *, enabled: bool = True, search: str | None = None
 ) -> WebAccess:
     """Let an agent read any public web page, or take that away. Enabling it turns on its labels.
 
@@ -197,20 +197,20 @@ async def set_web(
 
 
 @operations.reads(offline=True)
-async def skills(agents: "StoppedAgents", agent: str) -> list[SkillInfo]:
+async def skills(agents: StoppedAgents, agent: str) -> list[SkillInfo]:
     """List the Agent Skills that were added to an agent."""
     return await agents.local.run(setup_of(agents.local).list_skills, agent)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
-async def preview_skills(agents: "StoppedAgents", agent: str, path: str) -> FoundSkills:
+async def preview_skills(agents: StoppedAgents, agent: str, path: str) -> FoundSkills:
     """Describe the skills that `add_skills` would add from the directory `path` on the node."""
     return await agents.local.run(setup_of(agents.local).preview_skills, agent, path)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def add_skills(
-    agents: "StoppedAgents", agent: str, path: str, *, digests: Sequence[str] = ()
+    agents: StoppedAgents, agent: str, path: str, *, digests: Sequence[str] = ()
 ) -> FoundSkills:
     """Copy and pin the skills in the directory `path`. The agent follows them as instructions.
 
@@ -220,6 +220,6 @@ async def add_skills(
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
-async def remove_skill(agents: "StoppedAgents", agent: str, skill: str) -> list[SkillInfo]:
+async def remove_skill(agents: StoppedAgents, agent: str, skill: str) -> list[SkillInfo]:
     """Remove one of an agent's skills, and return the others."""
     return await agents.local.run(setup_of(agents.local).remove_skill, agent, skill)

@@ -41,7 +41,7 @@ operations = Operations("agents")
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def allow_bucket(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     agent: str,
     path: str,
     key: str,
@@ -64,7 +64,7 @@ async def allow_bucket(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
 async def deny_bucket(
-    agents: "StoppedAgents", agent: str, path: str, *, write: bool = False
+    agents: StoppedAgents, agent: str, path: str, *, write: bool = False
 ) -> RightsTaken:
     """Remove ``s3://BUCKET/PREFIX/`` and its key from an agent, or with `write` make it read-only.
 

@@ -45,19 +45,19 @@ operations = Operations("agents")
 
 
 @operations.reads(offline=True)
-async def was_another(agents: "StoppedAgents", agent: str, source: str) -> bool:
+async def was_another(agents: StoppedAgents, agent: str, source: str) -> bool:
     """Return whether the last agent with this name ran from a path other than `source`."""
     return agents.components.was_another(agent, source)
 
 
 @operations.reads(offline=True)
-async def approved(agents: "StoppedAgents", agent: str) -> str:
+async def approved(agents: StoppedAgents, agent: str) -> str:
     """Return the most recently approved CID for this agent name, or an empty string."""
     return agents.components.approved(agent) or ""
 
 
 @operations.changes(offline=True)
-async def approve(agents: "StoppedAgents", agent: str, cid: str) -> ApprovedAgent:
+async def approve(agents: StoppedAgents, agent: str, cid: str) -> ApprovedAgent:
     """Approve an agent's code for its next start. The code on disk must match `cid`."""
     await agents.approve(agent, cid)
     return ApprovedAgent(agent, cid)
@@ -65,7 +65,7 @@ async def approve(agents: "StoppedAgents", agent: str, cid: str) -> ApprovedAgen
 
 @operations.changes(offline=True, timeout_s=RELOAD_S)
 async def pack(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     agent: str,
     *,
     version: str | None = None,
@@ -81,7 +81,7 @@ async def pack(
 
 
 @operations.changes(offline=True)
-async def upload(agents: "StoppedAgents", data: bytes, *, more_of: str = "") -> str:
+async def upload(agents: StoppedAgents, data: bytes, *, more_of: str = "") -> str:
     """Upload a package, and return an ID for `preview`, `add`, `update` or a deployment.
 
     One request can carry 96 KiB. To send more chunks, pass the ID as `more_of`.
@@ -92,7 +92,7 @@ async def upload(agents: "StoppedAgents", data: bytes, *, more_of: str = "") -> 
 
 
 @operations.changes(timeout_s=INSTALL_S)
-async def download(agents: "AgentService", url: str) -> str:
+async def download(agents: AgentService, url: str) -> str:
     """Have the node download a package, and return an upload ID."""
     from akshi_mesh.features.agents.packages.download import fetch
     from akshi_mesh.process.uploads import Uploads

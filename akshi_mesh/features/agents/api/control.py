@@ -90,13 +90,13 @@ operations = Operations("agents")
 
 
 @operations.reads()
-async def list_(agents: "AgentService") -> list[AgentInfo]:
+async def list_(agents: AgentService) -> list[AgentInfo]:
     """List the agents of the running node."""
     return agents.all()
 
 
 @operations.reads()
-async def show(agents: "AgentService", agent: str) -> AgentInfo:
+async def show(agents: AgentService, agent: str) -> AgentInfo:
     """Show an agent's limits and resource usage since the node started.
 
     Example: akshi-node agents show reader
@@ -105,7 +105,7 @@ async def show(agents: "AgentService", agent: str) -> AgentInfo:
 
 
 @operations.reads()
-async def caps(agents: "AgentService", agent: str) -> AgentCaps:
+async def caps(agents: AgentService, agent: str) -> AgentCaps:
     """Show what an agent may do.
 
     This lists its capabilities, allowlists, approval rules, rate limits and budget.
@@ -116,13 +116,13 @@ async def caps(agents: "AgentService", agent: str) -> AgentCaps:
 
 
 @operations.reads()
-async def build(agents: "AgentService", agent: str) -> AgentBuild:
+async def build(agents: AgentService, agent: str) -> AgentBuild:
     """Compare an agent's code on disk with its approved code."""
     return await agents.build(agent)
 
 
 @operations.reads(timeout_s=RELOAD_S)
-async def changed(agents: "AgentService", *, thorough: bool = False) -> list[AgentBuild]:
+async def changed(agents: AgentService, *, thorough: bool = False) -> list[AgentBuild]:
     """List running agents whose files no longer match their approved code.
 
     Native agents are only checked with `thorough`, because hashing them can take seconds.
@@ -131,7 +131,7 @@ async def changed(agents: "AgentService", *, thorough: bool = False) -> list[Age
 
 
 @operations.changes()
-async def start(agents: "AgentService", agent: str) -> AgentInfo:
+async def start(agents: AgentService, agent: str) -> AgentInfo:
     """Start a stopped agent and reset its failure count.
 
     Example: akshi-node agents start reader
@@ -140,7 +140,7 @@ async def start(agents: "AgentService", agent: str) -> AgentInfo:
 
 
 @operations.changes(urgent=True)
-async def stop(agents: "AgentService", agent: str) -> AgentInfo:
+async def stop(agents: AgentService, agent: str) -> AgentInfo:
     """Stop an agent immediately. Its tasks wait until it is started again.
 
     It also stays stopped when the node restarts.
@@ -151,7 +151,7 @@ async def stop(agents: "AgentService", agent: str) -> AgentInfo:
 
 
 @operations.changes(timeout_s=RELOAD_S)
-async def restart(agents: "AgentService", agent: str) -> AgentInfo:
+async def restart(agents: AgentService, agent: str) -> AgentInfo:
     """Restart an agent and rerun its interrupted tasks.
 
     In-flight model calls, HTTP requests and tool calls get up to 30 s to finish first.
@@ -163,7 +163,7 @@ async def restart(agents: "AgentService", agent: str) -> AgentInfo:
 
 @operations.changes(timeout_s=RELOAD_S)
 async def reload(
-    agents: "AgentService", agent: str, *, cid: str | None = None, trial: bool = True
+    agents: AgentService, agent: str, *, cid: str | None = None, trial: bool = True
 ) -> AgentInfo:
     """Load an agent's changed code. Running tasks finish on the old code.
 
@@ -177,7 +177,7 @@ async def reload(
 
 @operations.changes(timeout_s=RELOAD_S)
 async def develop(
-    agents: "AgentService",
+    agents: AgentService,
     agent: str,
     source: str,
     *,
@@ -206,7 +206,7 @@ async def develop(
 
 
 @operations.changes(timeout_s=RELOAD_S)
-async def load_draft(agents: "AgentService", agent: str, cid: str) -> str:
+async def load_draft(agents: AgentService, agent: str, cid: str) -> str:
     """Load a configured agent's code on disk as a draft, without approving it.
 
     Returns a `message_id` for `task.send`. Only the owner's task with that ID runs the draft.
@@ -215,14 +215,14 @@ async def load_draft(agents: "AgentService", agent: str, cid: str) -> str:
 
 
 @operations.changes(urgent=True)
-async def forget(agents: "AgentService", agent: str) -> Done:
+async def forget(agents: AgentService, agent: str) -> Done:
     """Stop an agent that `develop` started, or unload a configured agent's draft."""
     return agents.forget(agent)
 
 
 @operations.reads()
 async def logs(
-    agents: "AgentService",
+    agents: AgentService,
     agent: str,
     *,
     after: int = 0,

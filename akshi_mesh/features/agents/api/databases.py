@@ -48,7 +48,7 @@ operations = Operations("agents")
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def allow_database(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     agent: str,
     name: str,
     password: str,

@@ -210,7 +210,7 @@ operations = Operations("agents")
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def add_file(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     path: str,
     *,
     name: str | None = None,
@@ -250,7 +250,7 @@ async def add_file(
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
-async def set_tier(agents: "StoppedAgents", agent: str, tier: int, cid: str) -> ApprovedAgent:
+async def set_tier(agents: StoppedAgents, agent: str, tier: int, cid: str) -> ApprovedAgent:
     """Move a Python agent to tier 1 or 2, keeping its permissions and data.
 
     This approves its code, whose CID in that tier must be `cid`.
@@ -263,7 +263,7 @@ async def set_tier(agents: "StoppedAgents", agent: str, tier: int, cid: str) -> 
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)
 async def name_for(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     path: str,
     *,
     name: str | None = None,
@@ -281,7 +281,7 @@ async def name_for(
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)
 async def preview(
-    agents: "StoppedAgents", upload: str, *, agent: str | None = None, signer: str | None = None
+    agents: StoppedAgents, upload: str, *, agent: str | None = None, signer: str | None = None
 ) -> PackagePreview:
     """Verify a package, and report its signer, its requests and what it would change.
 
@@ -295,7 +295,7 @@ async def preview(
 
 @operations.changes(offline=True, timeout_s=LIBRARIES_S)
 async def install_libraries(
-    agents: "StoppedAgents", upload: str, *, deployer: str, bytes_max: int
+    agents: StoppedAgents, upload: str, *, deployer: str, bytes_max: int
 ) -> None:
     """Install a tier 2 package's libraries ahead of `add` or `update`, without running them.
 
@@ -308,7 +308,7 @@ async def install_libraries(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def add(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     upload: str,
     *,
     name: str | None = None,
@@ -355,7 +355,7 @@ async def add(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def update(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     upload: str,
     *,
     agent: str | None = None,
@@ -405,7 +405,7 @@ async def update(
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
-async def rollback(agents: "StoppedAgents", agent: str) -> InstalledAgent:
+async def rollback(agents: StoppedAgents, agent: str) -> InstalledAgent:
     """Restore an agent's previous code, keeping permissions and data."""
     from akshi_mesh.features.agents.changes import install
 

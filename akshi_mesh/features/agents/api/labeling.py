@@ -110,7 +110,7 @@ operations = Operations("agents")
 
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)
-async def labels(agents: "StoppedAgents", agent: str) -> AgentLabels:
+async def labels(agents: StoppedAgents, agent: str) -> AgentLabels:
     """Return an agent's label rules and the labels on its stores."""
     from akshi_mesh.features.agents.changes import labels
 
@@ -118,7 +118,7 @@ async def labels(agents: "StoppedAgents", agent: str) -> AgentLabels:
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
-async def set_labels(agents: "StoppedAgents", agent: str, *, on: bool) -> Done:
+async def set_labels(agents: StoppedAgents, agent: str, *, on: bool) -> Done:
     """Add an agent's [agents.labels] table, or replace it and its rules with `labels = false`."""
     from akshi_mesh.features.agents.changes import labels
 
@@ -127,7 +127,7 @@ async def set_labels(agents: "StoppedAgents", agent: str, *, on: bool) -> Done:
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def label_for_secret(
-    agents: "StoppedAgents", hosts: Sequence[str], *, agent: str | None = None
+    agents: StoppedAgents, hosts: Sequence[str], *, agent: str | None = None
 ) -> list[str]:
     """Turn labels on for the deployed agents whose first private source is a new secret's host.
 
@@ -149,7 +149,7 @@ async def label_for_secret(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def change_labels(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     agent: str,
     *,
     trusted: Sequence[str] = (),
@@ -170,7 +170,7 @@ async def change_labels(
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
-async def clear_labels(agents: "StoppedAgents", agent: str) -> Done:
+async def clear_labels(agents: StoppedAgents, agent: str) -> Done:
     """Reset the labels on an agent's stores, so that their contents count as trusted and public."""
     from akshi_mesh.features.agents.changes import labels
 
@@ -178,7 +178,7 @@ async def clear_labels(agents: "StoppedAgents", agent: str) -> Done:
 
 
 @operations.reads()
-async def task_label(agents: "AgentService", task_id: bytes) -> LabelledTask | None:
+async def task_label(agents: AgentService, task_id: bytes) -> LabelledTask | None:
     """Return a local task's label and provenance, or None if its agent has no labels."""
     from akshi_mesh.features.agents.changes import labels
 

@@ -71,7 +71,7 @@ operations = Operations("agents")
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def allow(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     agent: str,
     rights: Sequence[str] = (),
     *,
@@ -103,7 +103,7 @@ async def allow(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
 async def deny(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     agent: str,
     rights: Sequence[str] = (),
     *,

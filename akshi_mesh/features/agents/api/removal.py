@@ -43,7 +43,7 @@ operations = Operations("agents")
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)
 async def references(
-    agents: "StoppedAgents", agent: str, *, purge: bool = False
+    agents: StoppedAgents, agent: str, *, purge: bool = False
 ) -> list[AgentReference]:
     """List the permissions, schedules, secrets and agents that refer to an agent."""
     from akshi_mesh.features.agents.changes import remove
@@ -53,7 +53,7 @@ async def references(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
 async def remove(
-    agents: "StoppedAgents",
+    agents: StoppedAgents,
     agent: str,
     *,
     purge: bool = False,
@@ -73,7 +73,7 @@ async def remove(
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True, erases=True)
-async def purge(agents: "StoppedAgents", agent: str) -> list[str]:
+async def purge(agents: StoppedAgents, agent: str) -> list[str]:
     """Delete a removed agent's database and packages, and return which of them existed.
 
     This also erases the agent's history of its conversations.

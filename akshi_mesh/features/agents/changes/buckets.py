@@ -141,7 +141,7 @@ def _store(
             _drop_table(edit, agent, grant.path)
             edit.append((*edit.agent(agent), "s3"), asdict(grant))
             label_after_grant(node, edit, agent, before)
-    except (OperatorError, OSError):
+    except OperatorError, OSError:
         if is_new:
             with suppress(OperatorError):  # the first error is more useful
                 node.call(secrets.remove, grant.secret)

@@ -174,7 +174,7 @@ def _deleted_on_failure(node: EditedNode, spec: AgentSpec, grant: PostgresGrant)
     """Delete the password of a database that `spec` did not have before, if the block fails."""
     try:
         yield
-    except (OperatorError, OSError):
+    except OperatorError, OSError:
         if grant.cap not in spec.postgres_caps:
             with suppress(OperatorError):  # the first error is more useful
                 node.call(secrets.remove, grant.secret)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Concatenate, Final, ParamSpec
+from typing import Any, Concatenate, Final
 
 import trio
 
@@ -59,7 +59,6 @@ from sandbox.runtimes.native.runner.code import RunnerCode
 
 READY_S: Final = 120.0  # time for the first worker to start; the test run already compiled it
 _POLL_S: Final = 0.05
-P = ParamSpec("P")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,7 +91,7 @@ class _Unprepared(Exception):
     trial: bool
 
 
-async def apply(
+async def apply[**P](
     node: EditedNode,
     change: Callable[Concatenate[EditedNode, str, P], InstalledAgent],
     /,
@@ -413,7 +412,7 @@ def _current(node: EditedNode, spec: AgentSpec) -> AgentVersion | None:
     """Return the agent's currently approved version, or None if its files are missing."""
     try:
         cid = node.call(operations.approved, spec.name) or file_cid(spec)
-    except (InvalidAgent, OSError):
+    except InvalidAgent, OSError:
         return None
     return AgentVersion(spec.path, spec.wasm_cid or cid, spec.version, spec.description)
 
@@ -455,7 +454,7 @@ def _switch(
     try:
         commit(edit)
         _run_or_undo(node, edit, name, change, section)
-    except (OperatorError, AkshiError, OSError):
+    except OperatorError, AkshiError, OSError:
         with suppress(OperatorError, AkshiError):  # otherwise it is settled at the next start
             node.on_loop(node.settle, node.last_config().agents)
         raise

@@ -121,7 +121,7 @@ def change(
     return {"note": f"updated the label rules of {name}"}
 
 
-def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
+def shown(agents: StoppedAgents, spec: AgentSpec) -> AgentLabels:
     """Return an agent's data-flow label rules, and the labels on its stored data."""
     rules = spec.labels or LabelRules()
     worlds = {
@@ -147,7 +147,7 @@ def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
     return AgentLabels(spec.name, is_on, *lists, worlds, stores, sources, rules.ask_less)
 
 
-def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
+def clear(agents: StoppedAgents, spec: AgentSpec) -> Done:
     """Clear the data-flow labels on an agent's stored data, and write an audit log entry.
 
     Raises BadRequest if the agent does not have labels enabled.
@@ -175,7 +175,7 @@ def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
     return {"note": f"cleared the labels on the stores of {spec.name}{exceptions}"}
 
 
-def of_task(agents: "StoppedAgents", task_id: bytes) -> LabelledTask | None:
+def of_task(agents: StoppedAgents, task_id: bytes) -> LabelledTask | None:
     """Return the untrusted and private sources that a task has read, and the calls that read them.
 
     Return None if no such data-flow label is stored for the task.

@@ -5,7 +5,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 import trio
 
@@ -19,9 +19,6 @@ from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import reloading
 from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
-
-P = ParamSpec("P")
-ResultT = TypeVar("ResultT")
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
@@ -54,9 +51,9 @@ class EditedNode:
     forget: Callable[[str], object] = bool
     _one_at_a_time: trio.Lock = field(default_factory=trio.Lock)
 
-    async def run(
+    async def run[**P, ResultT](
         self,
-        change: Callable[Concatenate["EditedNode", P], ResultT],
+        change: Callable[Concatenate[EditedNode, P], ResultT],
         /,
         *args: P.args,
         **kwargs: P.kwargs,
@@ -72,12 +69,12 @@ class EditedNode:
                 why = f"{where}{(failure.strerror or str(failure)).lower()}"
                 raise BadRequest(why, hint="akshi-node doctor") from failure
 
-    def call(
+    def call[**P, ResultT](
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         return trio.from_thread.run(partial(self.owner_call, operation, *args, **kwargs))
 
-    def on_loop(
+    def on_loop[**P, ResultT](
         self, function: Callable[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         """Call `function` on the event loop's thread, which owns the node's database."""

@@ -110,7 +110,7 @@ class AgentFiles:
         return found
 
 
-def files_offline(node: "StoppedNode") -> AgentFiles:
+def files_offline(node: StoppedNode) -> AgentFiles:
     """Return a helper that packs agents and deletes their files while the node is stopped."""
 
     def key() -> SigningKey:

@@ -197,7 +197,7 @@ class AgentPackage:
     manifest: Manifest
     head: bytes
     files: Mapping[str, bytes]
-    lock: "Lock | None" = None
+    lock: Lock | None = None
 
     @property
     def libraries(self) -> list[str]:
@@ -261,12 +261,12 @@ def refuse_compiled(files: Mapping[str, bytes]) -> None:
             raise Malformed(FORMAT, why)
 
 
-def packed_lock(lock: "Lock") -> bytes:
+def packed_lock(lock: Lock) -> bytes:
     """Return the only form that `lock` may have in a package."""
     return str(replace(lock, made_for="")).encode()
 
 
-def _check_tier_2(files: Mapping[str, bytes], lock_name: str) -> "Lock":
+def _check_tier_2(files: Mapping[str, bytes], lock_name: str) -> Lock:
     from akshi_mesh.authoring.environments.lock import InvalidLock, Lock
 
     refuse_compiled(files)

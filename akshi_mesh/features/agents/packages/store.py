@@ -47,7 +47,7 @@ class PackageStore:
         """Return the manifest of the package that `source` belongs to, if there is one."""
         try:
             return read_head((self.path / f"{self._digest(source)}.head").read_bytes())[0]
-        except (FileNotFoundError, Malformed):
+        except FileNotFoundError, Malformed:
             return None
 
     def prune(self, sources: Iterable[str]) -> None:

@@ -22,7 +22,7 @@ def decode(path: str, data: bytes, tier: int) -> str | None:
         encoding, _ = tokenize.detect_encoding(head.__next__)
         is_quadratic = codecs.lookup(encoding).name in ("idna", "punycode")
         return None if is_quadratic else data.decode(encoding)
-    except (SyntaxError, ValueError, LookupError):
+    except SyntaxError, ValueError, LookupError:
         return None
 
 

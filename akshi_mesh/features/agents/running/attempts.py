@@ -86,7 +86,7 @@ class Attempts:
     token_of: Callable[[str], bytes] = lambda _: b""  # see `ClientsProvider.token_of`
     is_unrestricted_device: Callable[[bytes], bool] = lambda _: False
     approvals: ports.ApprovalPort | None = None
-    labels: "LabelAdapter | None" = None
+    labels: LabelAdapter | None = None
 
     def __post_init__(self) -> None:
         self._traced: dict[bytes, bytes] = {}

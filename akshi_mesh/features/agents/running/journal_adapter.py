@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.storage.audit_log import refuse_without_storage
@@ -28,7 +28,6 @@ from sync.journal.view import JournalView, ViewedEntry, ViewedPage
 from sync.search import SearchHit
 from sync.storage.database import Database
 
-ResultT = TypeVar("ResultT")
 PAGE_BYTES_MAX = 900 << 10  # entry bytes per response; a response is limited to 1 MiB
 ENTRIES_PER_BATCH = 64  # batch size for database reads, since entries can be large
 # The cursor that an agent gets while it pages through its staged entries.
@@ -170,7 +169,7 @@ def _redacted(page: str, redaction: Redaction) -> str:
     return json.dumps(redaction.data(json.loads(page))) if redaction.finds_in_text(page) else page
 
 
-async def _await_query(query: Awaitable[ResultT]) -> ResultT:
+async def _await_query[ResultT](query: Awaitable[ResultT]) -> ResultT:
     """Await a journal query, converting its errors into refusals of the agent's call."""
     try:
         with refuse_without_storage():

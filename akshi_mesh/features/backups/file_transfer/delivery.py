@@ -24,7 +24,7 @@ _ERROR_CHARS_MAX: Final = 300
 
 
 async def deliver_files(
-    node: "NodeContext", progress: CopyProgress, key: bytes, record: Callable[[FilesState], None]
+    node: NodeContext, progress: CopyProgress, key: bytes, record: Callable[[FilesState], None]
 ) -> bool:
     """Send the files of the newest copy to the holder `key`, which has confirmed that copy.
 
@@ -39,7 +39,7 @@ async def deliver_files(
         listed = await trio.to_thread.run_sync(
             OwnFileList.load, part.path_in(node.home).parent, permit
         )
-    except (OSError, ValueError):  # a newer part has replaced it, or soon will
+    except OSError, ValueError:  # a newer part has replaced it, or soon will
         return True
     files = OutgoingFiles(node, permit, part.id, listed)
 
@@ -71,7 +71,7 @@ async def deliver_files(
     return True
 
 
-def _why_not_now(node: "NodeContext", key: bytes, *, has_files: bool) -> str:
+def _why_not_now(node: NodeContext, key: bytes, *, has_files: bool) -> str:
     if key == FOLDER_KEY:
         return ""
     if not node.mesh.support.supports(key, Feature.COPY_FILES):

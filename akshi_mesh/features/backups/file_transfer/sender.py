@@ -45,7 +45,7 @@ UNREADABLE: Final = "they are damaged or gone on this node; to check, run: akshi
 TOO_MANY: Final = f"a copy has up to {file_list.COUNT_MAX:,} files; run: akshi-node backup FILE"
 
 
-def is_metered(node: "NodeContext", peer: bytes) -> bool:
+def is_metered(node: NodeContext, peer: bytes) -> bool:
     return node.config.mesh.metered or node.mesh.support.advertises(peer, METERED)
 
 
@@ -59,7 +59,7 @@ class OutgoingFiles:
     """
 
     def __init__(
-        self, node: "NodeContext", permit: CopyPermit, part_id: bytes, listed: OwnFileList
+        self, node: NodeContext, permit: CopyPermit, part_id: bytes, listed: OwnFileList
     ) -> None:
         self.left_out = Counter({TOO_MANY: len(listed.sources) - len(listed.files)})
         self.unsent = len(listed.files)

@@ -76,7 +76,7 @@ class SealedFile(NamedTuple):
                     return offset
         return self.size_bytes
 
-    def unseal(self, file: IO[bytes], box: "SealedBox[PrivateKey]") -> Iterator[bytes]:
+    def unseal(self, file: IO[bytes], box: SealedBox[PrivateKey]) -> Iterator[bytes]:
         """Yield the content of each segment in `file`. Raises CryptoError or OSError."""
         for _ in self.offsets():
             yield box.decrypt(file.read(SEGMENT_BYTES)[len(MAGIC) : -_CHECKSUM_BYTES])

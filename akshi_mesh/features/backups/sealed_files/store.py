@@ -94,7 +94,7 @@ def count_missing(copy: Path, sizes: dict[bytes, int]) -> int | None:
     """Return how many files of `copy` are not among `sizes`, or None if it has no list."""
     try:
         files = file_list.decode((copy / _OWN_LIST).read_bytes())
-    except (OSError, Malformed):
+    except OSError, Malformed:
         return None
     return sum(sizes.get(file.id) != file.size_bytes for file in files)
 

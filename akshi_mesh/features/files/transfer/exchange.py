@@ -34,10 +34,10 @@ class FileExchange:
 
     def __init__(
         self,
-        node: "NodeContext",
-        journals: "JournalService",
-        store: "FileStore",
-        reader: "FileReader",
+        node: NodeContext,
+        journals: JournalService,
+        store: FileStore,
+        reader: FileReader,
     ) -> None:
         assert journals.keepers is not None, "the node runs"
         self._keepers = journals.keepers

@@ -110,7 +110,7 @@ class FileHolders:
                     for start in range(0, len(items) or 1, ITEMS_MAX):
                         await self._ask(link, request, items[start : start + ITEMS_MAX])
                 failures = 0
-            except (StreamReset, StorageUnavailable):
+            except StreamReset, StorageUnavailable:
                 failures += 1
                 for log, (first, last) in told.items():
                     link.to_tell.include(log, first, last)

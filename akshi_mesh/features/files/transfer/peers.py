@@ -78,7 +78,7 @@ class FilePeers:
         rounds: The number of finished comparisons.
     """
 
-    def __init__(self, node: "NodeContext", store: "FileStore") -> None:
+    def __init__(self, node: NodeContext, store: FileStore) -> None:
         self.node = node
         self.store = store
         self.table: FileTable = self.store.table

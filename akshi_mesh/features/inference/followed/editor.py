@@ -47,7 +47,7 @@ class FollowEditor:
 
     editor: RouteEditor
     follower: Follower
-    trust: "TrustedNodes"
+    trust: TrustedNodes
 
     async def sources(self) -> list[ModelSource]:
         """Return the owner's reachable devices that share models and are not followed yet."""

@@ -135,7 +135,7 @@ class BorrowedPrompt:
             raise
         return response.result
 
-    async def _read_text(self, response: "_LenderResponse") -> None:
+    async def _read_text(self, response: _LenderResponse) -> None:
         context = self._context
         if context.passage is not None:
             with suppress(ProviderRefused):  # the final message has the reason

@@ -25,7 +25,7 @@ BILLED_S_MIN: Final = 10  # Groq bills a shorter recording as this long
 _BUDGET_HINT: Final = "type your message, or raise the budget under [router.transcription]"
 
 
-async def transcribe(node: "NodeContext", route: TranscriptionConfig, audio: bytes) -> str:
+async def transcribe(node: NodeContext, route: TranscriptionConfig, audio: bytes) -> str:
     """Return the text that is spoken in `audio`. Raises TranscriptionFailed."""
     try:
         if route.is_paid:
@@ -41,7 +41,7 @@ async def transcribe(node: "NodeContext", route: TranscriptionConfig, audio: byt
         raise TranscriptionFailed(refusal.why) from refusal
 
 
-async def _transcribe_paid(node: "NodeContext", route: TranscriptionConfig, audio: bytes) -> str:
+async def _transcribe_paid(node: NodeContext, route: TranscriptionConfig, audio: bytes) -> str:
     """Reserve the cost of the longest possible duration, transcribe, and settle the actual cost."""
     spend = node.ports.spend
     if spend is None:

@@ -121,33 +121,31 @@ operations = Operations("journal")
 
 
 @operations.reads(timeout_s=PATIENT_S)
-async def erasure(
-    journals: "JournalService", journal: str, entries: Sequence[str]
-) -> ErasureReport:
+async def erasure(journals: JournalService, journal: str, entries: Sequence[str]) -> ErasureReport:
     """Show what `erase` would erase, or which peers have confirmed the erasure."""
     return await journals.eraser.report(journal, entries)
 
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True, erases=True)
-async def erase(journals: "JournalService", journal: str, entries: Sequence[str]) -> ErasureReport:
+async def erase(journals: JournalService, journal: str, entries: Sequence[str]) -> ErasureReport:
     """Erase up to 256 entries by ID or LOG:INDEX, on every peer if this node wrote them."""
     return await journals.eraser.erase(journal, entries)
 
 
 @operations.reads()
-async def waiting_erasures(journals: "JournalService", journal: str, peer: str) -> int:
+async def waiting_erasures(journals: JournalService, journal: str, peer: str) -> int:
     """Count the erasures of a node that exceed its daily limit, and wait for approval."""
     return journals.eraser.waiting(journal, peer)
 
 
 @operations.changes(timeout_s=PATIENT_S, erases=True)
-async def approve_erasures(journals: "JournalService", journal: str, peer: str, count: int) -> int:
+async def approve_erasures(journals: JournalService, journal: str, peer: str, count: int) -> int:
     """Apply a node's waiting erasures, and return their number. Fails if over `count` wait."""
     return await journals.eraser.approve(journal, peer, count)
 
 
 @operations.reads(offline=True, timeout_s=PATIENT_S)
-async def written_by(journals: "JournalService", node: str) -> list[str]:
+async def written_by(journals: JournalService, node: str) -> list[str]:
     """List the journals that have entries of the node with this DID, or of its agents."""
     from sync.journal.by_arrival import journals_written_by
 
@@ -157,7 +155,7 @@ async def written_by(journals: "JournalService", node: str) -> list[str]:
 
 @operations.reads(offline=True, timeout_s=PATIENT_S)
 async def by_arrival(
-    journals: "JournalService",
+    journals: JournalService,
     journal: str,
     author: str,
     *,
@@ -179,7 +177,7 @@ async def by_arrival(
 
 @operations.reads(timeout_s=PATIENT_S)
 async def review_entries(
-    journals: "JournalService", journal: str, entries: Sequence[str]
+    journals: JournalService, journal: str, entries: Sequence[str]
 ) -> ErasureReview:
     """Select up to 256 entries by ID or LOG:INDEX, to erase everywhere, whoever wrote them."""
     return await journals.reviews.of_entries(journal, entries)
@@ -187,7 +185,7 @@ async def review_entries(
 
 @operations.reads(timeout_s=PATIENT_S)
 async def review_erasures_of_others(
-    journals: "JournalService", journal: str, peer: str
+    journals: JournalService, journal: str, peer: str
 ) -> ErasureReview:
     """Select what the waiting rulings of `peer` would erase or undo. It must be a writer here."""
     return await journals.reviews.of_others(journal, peer)
@@ -195,7 +193,7 @@ async def review_erasures_of_others(
 
 @operations.reads(timeout_s=PATIENT_S)
 async def review_upstream(
-    journals: "JournalService", journal: str, *, peer: str | None = None, all_writers: bool = False
+    journals: JournalService, journal: str, *, peer: str | None = None, all_writers: bool = False
 ) -> ErasureReview | None:
     """List what an upstream's earlier rulings would hide after `accept`, or return null."""
     upstream = journals.sharing.new_upstream(journal, peer, all_writers=all_writers)
@@ -205,21 +203,19 @@ async def review_upstream(
 
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True)
-async def review_refused(journals: "JournalService", journal: str) -> ErasureReview:
+async def review_refused(journals: JournalService, journal: str) -> ErasureReview:
     """Select this node's entries that every peer refuses, and that none has ever had."""
     return await journals.reviews.of_refused(journal)
 
 
 @operations.reads(timeout_s=PATIENT_S)
-async def reviewed(
-    journals: "JournalService", review: str, *, skip: int = 0
-) -> list[ReviewedEntry]:
+async def reviewed(journals: JournalService, review: str, *, skip: int = 0) -> list[ReviewedEntry]:
     """Return up to 200 of the entries that a review has selected, after the first `skip`."""
     return await journals.reviews.entries(review, skip)
 
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True, erases=True)
-async def erase_reviewed(journals: "JournalService", review: str, *, is_saved: bool = False) -> int:
+async def erase_reviewed(journals: JournalService, review: str, *, is_saved: bool = False) -> int:
     """Erase the entries that a review has selected, and return their number.
 
     Refused entries exist nowhere else, so save them and their files, and then pass `is_saved`.

@@ -52,14 +52,14 @@ operations = Operations("journal")
 
 
 @operations.changes(timeout_s=PATIENT_S)
-async def refetch(journals: "JournalService", journal: str) -> RefetchedJournal:
+async def refetch(journals: JournalService, journal: str) -> RefetchedJournal:
     """Fetch removed or missing entries from peers again."""
     return await journals.refetch(journal)
 
 
 @operations.changes(timeout_s=PATIENT_S)
 async def refetch_author(
-    journals: "JournalService", journal: str, author: str, peer: str
+    journals: JournalService, journal: str, author: str, peer: str
 ) -> RefetchedAuthor:
     """Accept from one peer, once, the reported number of entries by a former writer."""
     return await journals.decisions.refetch(journal, author, peer)

@@ -63,7 +63,7 @@ operations = Operations("journal")
 
 @operations.reads(timeout_s=PATIENT_S)
 async def plan_removal(
-    journals: "JournalService", who: str, *, after_ms: int | None = None, entry: str | None = None
+    journals: JournalService, who: str, *, after_ms: int | None = None, entry: str | None = None
 ) -> WriterRemoval:
     """Show what `remove_writer` would undo."""
     return await journals.remover.plan(who, after_ms=after_ms, entry=entry)
@@ -71,7 +71,7 @@ async def plan_removal(
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True)
 async def remove_writer(
-    journals: "JournalService", who: str, *, after_ms: int | None = None, entry: str | None = None
+    journals: JournalService, who: str, *, after_ms: int | None = None, entry: str | None = None
 ) -> WriterRemoval:
     """Remove a node from its journals, and undo what it sent after a time or an entry.
 

@@ -82,7 +82,7 @@ operations = Operations("journal")
 
 
 @operations.reads(offline=True)
-async def list_(journals: "JournalService") -> list[JournalInfo]:
+async def list_(journals: JournalService) -> list[JournalInfo]:
     """List this node's journals and those that peers offer.
 
     Example: akshi-node journal list
@@ -92,7 +92,7 @@ async def list_(journals: "JournalService") -> list[JournalInfo]:
 
 @operations.changes()
 async def share(
-    journals: "JournalService",
+    journals: JournalService,
     journal: str,
     peer: With = None,
     *,
@@ -125,7 +125,7 @@ def _check_one_target(peer: str | None, *, devices: bool) -> None:
 
 @operations.changes()
 async def accept(
-    journals: "JournalService",
+    journals: JournalService,
     journal: str,
     *,
     peer: str | None = None,
@@ -145,14 +145,14 @@ async def accept(
 
 
 @operations.reads()
-async def offers(journals: "JournalService", peer: str) -> list[JournalOffer]:
+async def offers(journals: JournalService, peer: str) -> list[JournalOffer]:
     """List the journals that a connected peer offers, and what accepting each would mean."""
     return journals.sharing.offers(journals.sharing.trust.find(peer))
 
 
 @operations.changes()
 async def decline(
-    journals: "JournalService",
+    journals: JournalService,
     journal: str,
     *,
     peer: Annotated[
@@ -168,7 +168,7 @@ async def decline(
 
 @operations.changes(urgent=True)
 async def unshare(
-    journals: "JournalService", journal: str, peer: With = None, *, devices: Devices = False
+    journals: JournalService, journal: str, peer: With = None, *, devices: Devices = False
 ) -> Done:
     """Stop sharing a journal with a node. Both keep the entries that they have.
 
@@ -183,20 +183,20 @@ async def unshare(
 
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True, erases=True)
-async def drop(journals: "JournalService", journal: str) -> DroppedJournal:
+async def drop(journals: JournalService, journal: str) -> DroppedJournal:
     """Remove a journal's entries from this node only."""
     return await journals.drop(journal)
 
 
 @operations.reads()
-async def backlogs(journals: "JournalService", journal: str) -> dict[str, int]:
+async def backlogs(journals: JournalService, journal: str) -> dict[str, int]:
     """Count the entries that each consumer of a journal has yet to handle, if any."""
     return journals.backlogs(journal)
 
 
 @operations.changes()
 async def acknowledge(
-    journals: "JournalService", journal: str, *, other_writers: bool = False, undo: bool = False
+    journals: JournalService, journal: str, *, other_writers: bool = False, undo: bool = False
 ) -> Done:
     """Stop warning about a journal's missing entries, and those that differ from a peer's.
 

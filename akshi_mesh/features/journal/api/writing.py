@@ -47,7 +47,7 @@ operations = Operations("journal")
 
 @operations.changes(for_clients=True)
 async def append(
-    journals: "JournalService",
+    journals: JournalService,
     caller: Caller,
     journal: str,
     text: Annotated[
@@ -71,7 +71,7 @@ async def append(
 
 @operations.changes(for_clients=True)
 async def append_batch(
-    journals: "JournalService",
+    journals: JournalService,
     caller: Caller,
     journal: str,
     texts: Sequence[str],
@@ -98,7 +98,7 @@ async def append_batch(
 
 @operations.reads(for_clients=True)
 async def wait_synced(
-    journals: "JournalService",
+    journals: JournalService,
     caller: Caller,
     journal: str,
     places: Sequence[str],
@@ -115,7 +115,7 @@ async def wait_synced(
 
 @operations.reads(for_clients=True)
 async def why_unsynced(
-    journals: "JournalService", caller: Caller, journal: str, peer: str
+    journals: JournalService, caller: Caller, journal: str, peer: str
 ) -> str | None:
     """Return why `wait_synced` fails, if the peer is reachable but rejects this node."""
     caller.check_journal(journal)

@@ -56,7 +56,7 @@ def _configured(key: str, folder: Path) -> str:
     argv = ("git", "-C", str(folder), "config", "--get", key)
     try:
         done = subprocess.run(argv, capture_output=True, timeout=GIT_S, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     value = done.stdout.decode(errors="replace").strip()
     return value if value.isprintable() and len(value) <= 256 else ""

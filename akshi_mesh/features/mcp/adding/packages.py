@@ -84,7 +84,7 @@ def _local_wheel(installed: Distribution) -> str | None:
         return None
     try:
         wheel = _file(unquote(json.loads(origin)["url"]).removeprefix("file://"), ".whl")
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         wheel = None
     if wheel is None:
         raise UsageError(
@@ -191,6 +191,6 @@ def _chosen(programs: Mapping[str, Path], package: Package, *, default: str) -> 
 def _json(path: Path) -> dict[str, Any]:
     try:
         found = json.loads(path.read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     return found if isinstance(found, dict) else {}

@@ -74,12 +74,12 @@ class Logins:
     vault: SecretsProvider
     wall_ms: Callable[[], int]
     acts: OpenActs = field(default_factory=OpenActs)
-    _known: dict[tuple[str, str], "Login"] = field(default_factory=dict, init=False)
+    _known: dict[tuple[str, str], Login] = field(default_factory=dict, init=False)
 
     def __post_init__(self) -> None:
         self.database.create(TABLES)
 
-    def of(self, agent: str, spec: McpServerSpec) -> "Login":
+    def of(self, agent: str, spec: McpServerSpec) -> Login:
         """Return the `Login` for a remote server, even if the user has not signed in yet."""
         login = self._known.setdefault((agent, spec.name), Login(self, agent, spec))
         login.spec = spec
@@ -305,7 +305,7 @@ def _tokens_in(status: int, answer: dict[str, Any]) -> OAuthTokens:
         raise kind(f"the OAuth issuer responded {code if is_named else f'with status {status}'}")
     try:
         life_s = float(answer.get("expires_in", math.inf))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         life_s = math.inf
     return OAuthTokens(
         access,

@@ -97,7 +97,7 @@ class OpenTask:
     approvals: Sequence[ApprovalInfo]
 
     @classmethod
-    async def of(cls, view: View, task_id: str) -> "OpenTask":
+    async def of(cls, view: View, task_id: str) -> OpenTask:
         info = await view.call(operations.wait, task_id, wait_s=0.0, shown=0)
         watched: Any = await view.call(operations.watch, task_id)
         async with aclosing(watched) as steps:
@@ -290,7 +290,7 @@ async def live(view: View) -> Response:
     return Stream(lines, "application/x-ndjson", quiet=b" ")
 
 
-async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes, None]:
+async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes]:
     """Yield a running task's output as JSON-encoded HTML each time it grows.
 
     `mark` is a hash of the task state that the page shows. The stream ends once it is outdated.

@@ -43,7 +43,7 @@ async def machines(view: View) -> Response:
     )
 
 
-def _row(machine: "operations.Machine", peer: PeerInfo | None) -> dict[str, Any]:
+def _row(machine: operations.Machine, peer: PeerInfo | None) -> dict[str, Any]:
     agents = sorted(machine.agents, key=lambda agent: not (agent.health and agent.health.is_wrong))
     why = machine.why
     hint = machine.hint

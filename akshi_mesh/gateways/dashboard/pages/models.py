@@ -130,7 +130,7 @@ def _has_key(view: View) -> bool:
     return bool(view.session.keys and (view.typed("key") or "has_key" in view.form))
 
 
-def _answer(test: "operations.RouteTest") -> str:
+def _answer(test: operations.RouteTest) -> str:
     reply = " ".join(test.text.split())
     return f"The model responded in {test.seconds:g} s" + (f": “{reply}”" if reply else ".")
 

@@ -25,7 +25,7 @@ async def schedules(view: View) -> Response:
     )
 
 
-def _rule_of(schedule: "operations.ScheduleInfo") -> str:
+def _rule_of(schedule: operations.ScheduleInfo) -> str:
     """Describe a schedule's rule. Its zone is left out if the next time follows, which names it."""
     rule = describe_rule(schedule.rule)
     return rule.removesuffix(f" ({schedule.timezone})") if schedule.next_ms else rule

@@ -97,7 +97,7 @@ class SpendPlot:
     lines: Sequence[tuple[str, float]]  # gridlines, as (label, height)
 
 
-def _plots(days: "Sequence[DaySpent]") -> Iterable[SpendPlot]:
+def _plots(days: Sequence[DaySpent]) -> Iterable[SpendPlot]:
     for currency in sorted({money.currency for day in days for money in day.spent}):
         sums = [_in(day.spent, Money(0, currency)) for day in days]
         step = _step(max(money.micro for money in sums))

@@ -281,7 +281,7 @@ class Timeline:
     @classmethod
     def of(
         cls, spans: Sequence[TaskSpan], calls: Sequence[ShownCall], *, has_steps: bool = False
-    ) -> "Timeline":
+    ) -> Timeline:
         began = min(span.began_ms for span in spans)
         known = [span.ended_ms or span.began_ms for span in spans]
         ended = max([*known, *(call.at_ms for call in calls), began + 1])

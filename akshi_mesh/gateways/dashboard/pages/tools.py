@@ -99,7 +99,7 @@ async def server(view: View) -> Response:
     )
 
 
-def _row(info: "operations.McpToolInfo") -> dict[str, Any]:
+def _row(info: operations.McpToolInfo) -> dict[str, Any]:
     definition = info.approved or "{}"
     about = " ".join(str(json.loads(definition).get("description", "")).split())
     return {

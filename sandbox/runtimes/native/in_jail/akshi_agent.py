@@ -33,7 +33,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from functools import cached_property, partial
-from typing import Any, Callable  # noqa: UP035 - for Python 3.8
+from typing import Any, Callable
 
 HOST = "akshi.internal"
 NODE = f"http://{HOST}"
@@ -127,7 +127,7 @@ class Task:
             body = {"journal": name, "start": start}
             page = _request("/entries", _header_value(self.id), body, host=_JOURNALS)
             columns = (page[key] for key in ("id", "tag", "text", "at_ms", "writer"))
-            for entry_id, tag, text, at_ms, writer in zip(*columns):  # noqa: B905 - for Python 3.8
+            for entry_id, tag, text, at_ms, writer in zip(*columns):
                 author, originator = page["writers"][writer]
                 entries.append(JournalEntry(entry_id, tag, text, originator, author, at_ms))
             for index, place in enumerate(page.get("place", ()), start):
@@ -162,7 +162,7 @@ class Task:
         self,
         question: str | list[dict[str, Any]],
         *,
-        timeout: float | None = None,  # noqa: ASYNC109 - the node enforces the timeout
+        timeout: float | None = None,
     ) -> TaskMessage:
         """Like `ask`, but let other tasks run while waiting for the reply."""
         asking = partial(self.ask, question, timeout=timeout)

@@ -58,7 +58,7 @@ class A2AClient:
     share: LoopShare  # limits how much of the node's event loop time this agent may use
     timeout_s: float = 0.0  # how long the server may work on a task before the next may also start
     hide_thoughts: bool = False
-    _running: set["_ServerTask"] = field(default_factory=set)
+    _running: set[_ServerTask] = field(default_factory=set)
 
     async def ask(self, task: ProgramTask) -> GuestReturned:
         """Run a task and return its outcome, first waiting for the server to start listening."""
@@ -78,7 +78,7 @@ class A2AClient:
         return outcome
 
 
-async def _outcome(server_task: "_ServerTask", task: ProgramTask) -> GuestReturned:
+async def _outcome(server_task: _ServerTask, task: ProgramTask) -> GuestReturned:
     try:
         result = await server_task.result()
         if "task" in result and result["task"]["status"]["state"] != COMPLETED:
@@ -95,7 +95,7 @@ async def _outcome(server_task: "_ServerTask", task: ProgramTask) -> GuestReturn
         return _failed(f"could not forward the {what} from its A2A server: {refused.fault.why}")
     except ProtocolBroken as failure:
         return _failed(str(failure))
-    except (h11.ProtocolError, OSError):
+    except h11.ProtocolError, OSError:
         await trio.sleep(END_S)
         return _failed("its A2A server closed the connection or sent invalid HTTP")
 
@@ -111,7 +111,7 @@ class _ServerTask:
     """
 
     def __init__(
-        self, link: A2ALink, task: ProgramTask, running: set["_ServerTask"], *, hide_thoughts: bool
+        self, link: A2ALink, task: ProgramTask, running: set[_ServerTask], *, hide_thoughts: bool
     ) -> None:
         self._hide_thoughts = hide_thoughts
         self._link = link

@@ -168,7 +168,7 @@ class A2ALink:
         while True:
             try:
                 await sock.connect((LOOPBACK, self.port))
-            except (ConnectionRefusedError, ConnectionAbortedError):
+            except ConnectionRefusedError, ConnectionAbortedError:
                 # The agent is still starting. Linux reports each refused connection twice.
                 await trio.sleep(_PAUSE_S)
             else:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import trio
 
@@ -21,9 +21,6 @@ from sandbox.runtimes.native.loopback.tasks import name_in
 
 _CALL: Final = "tools/call"
 _CANCELLED: Final = "notifications/cancelled"
-
-GivenT = TypeVar("GivenT")
-ResultT = TypeVar("ResultT")
 
 
 class _CallName(NamedTuple):
@@ -51,7 +48,7 @@ class ToolCancellations:
             return await self._respond(request)
         cancelled = trio.Event()
 
-        async def while_open(
+        async def while_open[GivenT, ResultT](
             work: Callable[[GivenT], Awaitable[ResultT]], given: GivenT
         ) -> ResultT:
             self._open[cancelled] = name

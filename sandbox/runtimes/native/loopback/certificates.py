@@ -100,8 +100,8 @@ class Authority:
     def _certificate(
         self,
         subject: str,
-        key: "ec.EllipticCurvePrivateKey",
-        *extensions: "tuple[x509.ExtensionType, bool]",
+        key: ec.EllipticCurvePrivateKey,
+        *extensions: tuple[x509.ExtensionType, bool],
     ) -> str:
         """Sign a certificate and return it as PEM.
 

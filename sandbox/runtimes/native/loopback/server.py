@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, nullcontext
 from dataclasses import dataclass, field
-from typing import Final, TypeVar
+from typing import Final
 
 import h11
 import trio
@@ -96,14 +96,13 @@ class WebResponse:
     status: int
     headers: tuple[tuple[str, str], ...]
     body: bytes
-    events: "StreamWork[WebResponse] | None" = None
+    events: StreamWork[WebResponse] | None = None
     late_headers: Callable[[], dict[str, str]] = dict
     sign: bytes = COMMENT
     is_bulk: bool = False
     trailers: Mapping[str, str] = field(default_factory=dict)
 
 
-ResultT = TypeVar("ResultT")
 Respond = Callable[[WebRequest], Awaitable[WebResponse]]
 
 
@@ -162,7 +161,7 @@ async def serve_connection(
             hangup = HangupWatch(connected, is_relayed=is_relayed)
             requests = _RequestStream(stream, origin, long or LongBodies(), hangup.wait_closed)
             await requests.serve(respond, turns)
-        except* (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
+        except* trio.BrokenResourceError, trio.ClosedResourceError, OSError:
             pass  # the agent disconnected, or does not trust the certificate
         finally:
             await trio.aclose_forcefully(stream)
@@ -222,7 +221,7 @@ class _RequestStream:
             await self._drop_rest(REST_BYTES_MAX)
         return response
 
-    async def _awaited(self, head: h11.Request, coming: Awaitable[ResultT]) -> ResultT:
+    async def _awaited[ResultT](self, head: h11.Request, coming: Awaitable[ResultT]) -> ResultT:
         """Await `coming`, and meanwhile send keepalives if the client needs them.
 
         The wait can be long, because a user may have to approve the request.

@@ -55,8 +55,8 @@ class RunnerPool:
     table: ProcessTable
     jailer: Jailer
     budget_bytes: int
-    groups: dict[RunnerProcess, "RunnerGroup"] = field(default_factory=dict)
-    queued: dict["RunnerGroup", None] = field(default_factory=dict)  # an ordered set
+    groups: dict[RunnerProcess, RunnerGroup] = field(default_factory=dict)
+    queued: dict[RunnerGroup, None] = field(default_factory=dict)  # an ordered set
 
     def dispatch(self) -> None:
         for group in list(self.queued):
@@ -152,7 +152,7 @@ class RunnerGroup:
             return [
                 process
                 for process, data in mounted.items()
-                if not all(map(DataFolder.is_at, data, self.mounts))
+                if not all(map(DataFolder.is_at, data, self.mounts, strict=False))
             ]
 
         for process in await trio.to_thread.run_sync(outdated, abandon_on_cancel=True):

@@ -139,7 +139,7 @@ def arrived(server, task, fault):
     try:
         wanted = {"contextId": context_at_server(task), "historyLength": SEARCHED_MESSAGES}
         tasks = server.version == V1_0 and ask(server, "ListTasks", wanted).get("tasks")
-    except (akshi.Fault, akshi.GiveUp):
+    except akshi.Fault, akshi.GiveUp:
         tasks = []
     for found in tasks or ():
         ids = [message.get("messageId") for message in found.get("history") or ()]

@@ -158,11 +158,11 @@ def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
 
 
 @overload
-def records(name: str, cls: None = None) -> "Records[Json]": ...
+def records(name: str, cls: None = None) -> Records[Json]: ...
 @overload
 def records(
     name: str, cls: type[_ResultT], *, store_validated: bool | None = None
-) -> "Records[_ResultT]": ...
+) -> Records[_ResultT]: ...
 def records(name: str, cls: Any = None, *, store_validated: bool | None = None) -> Any:
     """Return the records of a journal, as dicts or instances of `cls`. Needs `journal:NAME`.
 
@@ -175,14 +175,14 @@ def records(name: str, cls: Any = None, *, store_validated: bool | None = None) 
     return Records(name, cls, store_validated=store_validated)
 
 
-def agents(target: str, about: str = "") -> "Tool":
+def agents(target: str, about: str = "") -> Tool:
     """Wrap the agent at `target` as an `Assistant` tool. `about` describes it to the model."""
     import akshi_assistant
 
     return akshi_assistant.agent_tool(target, about)
 
 
-def granted_tools() -> "ToolSource":
+def granted_tools() -> ToolSource:
     """Return `Assistant` tools for what the agent was granted, like the built-in assistant's.
 
     Each run gets only the tools that the task's sender may use too.

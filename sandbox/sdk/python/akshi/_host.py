@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar, copy_context
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from akshi_values import Fault, Json, Parts
 from componentize_py_types import Err
@@ -14,8 +14,6 @@ from componentize_py_types import Err
 _PIECE_BYTES = 240 << 10
 _TIMEOUT_MS_MAX = (1 << 32) - 1
 _THREADS_MAX = 64  # matches the node's limit on concurrent calls per task
-_Parameters = ParamSpec("_Parameters")
-_ResultT = TypeVar("_ResultT")
 
 
 class SdkState:
@@ -54,7 +52,9 @@ class runtime:
         return _state
 
     @staticmethod
-    def bound(function: Callable[_Parameters, _ResultT]) -> Callable[_Parameters, _ResultT]:
+    def bound[**Parameters, ResultT](
+        function: Callable[Parameters, ResultT],
+    ) -> Callable[Parameters, ResultT]:
         """Tie `function` to the current task, whichever thread calls it."""
         return function
 
@@ -66,7 +66,7 @@ class runtime:
             raise _fault(refusal) from refusal
 
     @staticmethod
-    async def awaited(call: Callable[[], _ResultT]) -> _ResultT:
+    async def awaited[ResultT](call: Callable[[], ResultT]) -> ResultT:
         """Run `call` in a thread, for tests."""
         if sys.platform == "wasi":  # a standalone component has no threads
             return call()
@@ -77,13 +77,13 @@ class runtime:
         )
 
 
-def _async(
-    function: Callable[_Parameters, _ResultT],
-) -> Callable[_Parameters, Coroutine[Any, Any, _ResultT]]:
+def _async[**Parameters, ResultT](
+    function: Callable[Parameters, ResultT],
+) -> Callable[Parameters, Coroutine[Any, Any, ResultT]]:
     """Return an async variant of `function` that does not block the event loop."""
 
     @functools.wraps(function)
-    async def sibling(*arguments: _Parameters.args, **named: _Parameters.kwargs) -> _ResultT:
+    async def sibling(*arguments: Parameters.args, **named: Parameters.kwargs) -> ResultT:
         return await runtime.awaited(functools.partial(function, *arguments, **named))
 
     sibling.__name__ += "_async"

@@ -3,7 +3,7 @@
 import builtins
 import io
 from collections.abc import Iterator, Mapping
-from typing import Any, Generic, TypeVar, get_args, get_type_hints, overload
+from typing import Any, get_args, get_type_hints, overload
 from uuid import UUID
 
 import akshi_schema.files
@@ -28,8 +28,6 @@ from akshi._entry_files import open_file, upload
 from akshi._journal import Journal
 from akshi._task import task
 
-T = TypeVar("T")
-IdT = TypeVar("IdT", bound=str | UUID)
 RecordFile = akshi_schema.files.File
 
 
@@ -45,7 +43,7 @@ class RecordConflict(Fault):
         return type(self), (self.why, self.reason), vars(self)
 
 
-class Records(Generic[T]):
+class Records[T]:
     """The records of one journal. A task reads its own writes, which commit if it succeeds.
 
     A value that does not fit the class raises `ValueError`.
@@ -229,7 +227,7 @@ class Records(Generic[T]):
         update = self._encoded(_id_text(record_id), edit, version, force=force)
         return self._write([update | user])[0]
 
-    def update_many(
+    def update_many[IdT: str | UUID](
         self,
         updates: Mapping[IdT, T | Mapping[str, object]],
         *,

@@ -112,7 +112,7 @@ class Conversation:
     @classmethod
     def load(
         cls, history: Sequence[Message], *, calls: bool, summary: bool, reads_attachments: bool
-    ) -> "Conversation":
+    ) -> Conversation:
         """Load the current task's conversation, whose latest messages are `history`.
 
         `calls` and `summary` select whether to use its tool calls and its summary.

@@ -67,7 +67,7 @@ class Mode:
         self.builds = builds
         self.literals: Literals = {}
 
-    def fresh(self) -> "Mode":
+    def fresh(self) -> Mode:
         """Return a copy that can collect the `literals` of one message."""
         return Mode(skips_unknown=self.skips_unknown, builds=self.builds)
 

@@ -6,7 +6,7 @@ from contextvars import ContextVar
 from typing import IO, Any
 
 # Pydantic reads a record from JSON text, so the record's files reach it this way, by attribute.
-record_files: "ContextVar[Mapping[str, File]]" = ContextVar("record_files")
+record_files: ContextVar[Mapping[str, File]] = ContextVar("record_files")
 
 
 class File:

@@ -159,7 +159,7 @@ def _has_path(value: Any, path: Path) -> bool:
             return False
         try:
             value = value[step]  # type: ignore[index]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             return False
     return True
 

@@ -36,7 +36,7 @@ _REMEDIES = {  # by the name of the class
 class Mismatch(ValueError):
     """A value does not have the expected type. Each argument is a path and the problem there."""
 
-    def under(self, step: str) -> "Mismatch":
+    def under(self, step: str) -> Mismatch:
         """Return the same problems as seen from the value's container."""
         return Mismatch(*((step + path, why) for path, why in self.args))
 

@@ -57,7 +57,7 @@ class RecordField:
     def is_nullable(self) -> bool:
         try:
             return self.accepts(None)
-        except (AttributeError, TypeError):  # from a `before` validator that expects text
+        except AttributeError, TypeError:  # from a `before` validator that expects text
             return False
 
     def may_be_default(self, encoded: Any) -> bool:
@@ -83,7 +83,7 @@ class RecordField:
             value = to_json(given)
             is_cell = isinstance(given, str) and given.strip()
             return cell_to_json(value, self.schema) if is_cell else value
-        except (Mismatch, TypeError):  # only a `before` validator can accept it
+        except Mismatch, TypeError:  # only a `before` validator can accept it
             return given
 
     def encode(self, given: Any) -> Any:
@@ -135,7 +135,7 @@ class RecordField:
             return
         try:
             once = self.read(self.parsed(given))
-        except (Mismatch, TypeError):  # `encode_raw` has accepted it
+        except Mismatch, TypeError:  # `encode_raw` has accepted it
             return
         if isinstance(once, _WITH_SPELLINGS) and not is_same(once, self.typed(encoded)):
             raise Mismatch(("", CHANGED))

@@ -68,7 +68,7 @@ class MemberChange(FieldOperation):
     def to_wire(self) -> Json:
         return {"members": dict(sorted(self.members.items()))}
 
-    def __or__(self, other: "MemberChange") -> "MemberChange":
+    def __or__(self, other: MemberChange) -> MemberChange:
         if not hasattr(other, "members"):
             return NotImplemented
         return MemberChange(self.members | other.members)

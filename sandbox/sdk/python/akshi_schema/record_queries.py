@@ -82,7 +82,7 @@ class TypedQuery:
         fields = [self._codec.field_named(name) for name in ([by] if isinstance(by, str) else by)]
         totals: dict[Any, Any] = {}
         for values, total in groups:
-            typed = tuple(map(_group_key, fields, values))
+            typed = tuple(map(_group_key, fields, values, strict=False))
             key = typed[0] if isinstance(by, str) else typed
             totals[key] = applied(totals[key], {"add": total}) if key in totals else total
         return {key: self.total(summed, totals[key]) for key in totals} if summed else totals

@@ -63,7 +63,7 @@ class FieldTypes:
             value = self.default()
             again = self.default()
             return bool(value != again or (isinstance(value, date | time) and value is not again))
-        except (TypeError, ValueError):  # the factory needs other fields
+        except TypeError, ValueError:  # the factory needs other fields
             return True
 
     def default_json(self, field: RecordField) -> Any:
@@ -75,7 +75,7 @@ class FieldTypes:
         try:
             value = self.default()
             return None if value is None else field.dump(value)
-        except (TypeError, ValueError):  # it has no JSON form
+        except TypeError, ValueError:  # it has no JSON form
             return MISSING
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, fields, is_dataclass, replace
 from functools import cached_property, lru_cache
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from .convert import RESULT, shape_of
 from .files import StoredFile, description_of, is_file, record_files
@@ -28,7 +28,6 @@ from .round_trip import (
     parts_of,
 )
 
-T = TypeVar("T")
 # The node checks the exact limit. This one keeps the conversions from exhausting the stack, which
 # WebAssembly does before Python raises RecursionError.
 _DEPTH_MAX = 64
@@ -50,7 +49,7 @@ class ConflictValue:
 
 
 @dataclass(frozen=True)
-class Record(Generic[T]):
+class Record[T]:
     """A record as this node has it.
 
     Attributes:
@@ -72,13 +71,13 @@ class Record(Generic[T]):
     misfit: str = ""
 
 
-class RecordList(list[Record[T]]):
+class RecordList[T](list[Record[T]]):
     """A list of records, with the `position` after which `watch` yields every later change."""
 
     position: str = ""
 
 
-class ResultPage(RecordList[T]):
+class ResultPage[T](RecordList[T]):
     """The list that `find` returns. Pass `after` to get the next page; it is None on the last."""
 
     after: str | None = None
@@ -126,7 +125,7 @@ class RecordPatch:
     decider: str | None = None
 
 
-def from_info(kind: Callable[..., T], info: Mapping[str, Any], **replaced: Any) -> T:
+def from_info[T](kind: Callable[..., T], info: Mapping[str, Any], **replaced: Any) -> T:
     """Build a dataclass from the node's JSON, to which a newer node may have added keys."""
     values = {**info, **replaced}
     return kind(**{field.name: values[field.name] for field in fields(kind)})  # type: ignore[arg-type]

@@ -30,7 +30,7 @@ def is_same(first: Any, second: Any) -> bool:
     if isinstance(first, dict) and isinstance(second, dict):
         return first == second and all(is_same(first[key], second[key]) for key in first)
     if isinstance(first, list) and isinstance(second, list):
-        return first == second and all(map(is_same, first, second))
+        return first == second and all(map(is_same, first, second, strict=False))
     return bool(first == second) and isinstance(first, bool) == isinstance(second, bool)
 
 

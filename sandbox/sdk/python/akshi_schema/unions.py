@@ -20,7 +20,7 @@ class Title(str):
     kind: Any
 
     @classmethod
-    def of(cls, kind: type) -> "Title":
+    def of(cls, kind: type) -> Title:
         title = cls(kind.__name__)
         title.kind = kind
         return title
@@ -60,7 +60,7 @@ class Fit:
     def rank(self) -> tuple[object, int]:
         return self.classes, len(self.keys)
 
-    def rules_out(self, other: "Fit") -> bool:
+    def rules_out(self, other: Fit) -> bool:
         """Return whether this is the better fit, and no tag that both read says otherwise."""
         return self.rank > other.rank and not self.wrong_choices & other.keys
 
@@ -128,7 +128,7 @@ def _model_schemas(model: Any) -> list[Json]:
     """Return the schemas of a pydantic model, whose input may use aliases or names."""
     try:
         return [model.model_json_schema(by_alias=by_alias) for by_alias in (True, False)]
-    except (AttributeError, TypeError, RuntimeError):  # a dataclass, or a field without a schema
+    except AttributeError, TypeError, RuntimeError:  # a dataclass, or a field without a schema
         fields = getattr(model, "model_fields", getattr(model, "__pydantic_fields__", {}))
         aliases = [field.alias for field in fields.values()] if is_dataclass(model) else []
         return [{"properties": {name: {} for name in [*fields, *aliases]}}]

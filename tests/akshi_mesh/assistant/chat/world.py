@@ -109,7 +109,7 @@ class Terminal:
             self.process = subprocess.Popen([*session, *command, *arguments], **options)
         os.close(theirs)
 
-    def __enter__(self) -> "Terminal":
+    def __enter__(self) -> Terminal:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -67,7 +67,7 @@ def side_processes(node):
         try:
             waiting += world.children(pid)
             found += [pid] * (b"inference.side" in Path(f"/proc/{pid}/cmdline").read_bytes())
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue
     return found
 

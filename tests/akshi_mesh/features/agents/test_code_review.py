@@ -67,7 +67,7 @@ def test_decoded_source_has_the_compilers_syntax_tree():
         text = decode("a.py", data, 2)
         try:
             tree = ast.dump(ast.parse(data))
-        except (SyntaxError, ValueError):
+        except SyntaxError, ValueError:
             continue
         if text is not None:
             assert ast.dump(ast.parse(text)) == tree, data

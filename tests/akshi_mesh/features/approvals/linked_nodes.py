@@ -25,7 +25,7 @@ NODE = ME  # the requester; ALICE and BOB are its operators
 class Site:
     """The approval service of one node, linked to others by `Net`."""
 
-    def __init__(self, net: "Net", key: SigningKey, operators: tuple[SigningKey, ...]) -> None:
+    def __init__(self, net: Net, key: SigningKey, operators: tuple[SigningKey, ...]) -> None:
         self.net, self.key = net, key
         self.world = World()
         self.config = ApprovalConfig(tuple(operator.did for operator in operators))

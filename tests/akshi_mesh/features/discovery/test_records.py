@@ -53,7 +53,7 @@ class World:
         self.sites = [Site(self, number) for number in range(1, count + 1)]
         self.of = {site.me: site for site in self.sites}
 
-    def link(self, one: "Site", other: "Site") -> None:
+    def link(self, one: Site, other: Site) -> None:
         """Open a link between two nodes that trust each other."""
         if frozenset((one.me, other.me)) not in self.links:
             self.links.add(frozenset((one.me, other.me)))
@@ -61,7 +61,7 @@ class World:
                 site.linked.add(peer.me)
                 site.records.link_up(peer.me)
 
-    def unlink(self, one: "Site", other: "Site") -> None:
+    def unlink(self, one: Site, other: Site) -> None:
         if frozenset((one.me, other.me)) in self.links:
             self.links.remove(frozenset((one.me, other.me)))
             ends = {one.me, other.me}
@@ -146,15 +146,15 @@ class Site:
     def probe(self) -> None:
         self.proofs += 1
 
-    def trust(self, *others: "Site") -> None:
+    def trust(self, *others: Site) -> None:
         for other in others:
             self.store = self.store.add(other.me)
 
-    def distrust(self, other: "Site") -> None:
+    def distrust(self, other: Site) -> None:
         before, self.store = self.store, self.store.remove(other.me)
         self.records.changed(before, self.store)
 
-    def knows(self, other: "Site") -> tuple[Address, ...]:
+    def knows(self, other: Site) -> tuple[Address, ...]:
         """Return the addresses that this node has for `other`."""
         return self.book.addresses(other.me, self.world.now_ms / 1_000)
 

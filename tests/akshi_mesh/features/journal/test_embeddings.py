@@ -65,7 +65,7 @@ class Tokens:
     """A mock tokenizer with one token per letter, for a model that embeds letters one-hot."""
 
     @classmethod
-    def from_file(cls, path: str) -> "Tokens":
+    def from_file(cls, path: str) -> Tokens:
         return cls()
 
     def enable_truncation(self, tokens: int) -> None: ...

@@ -121,7 +121,7 @@ class World:
         server.spec = replace(server.spec, timeout_s=timeout_s)
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator["World"]:
+    async def running(self) -> AsyncIterator[World]:
         async with trio.open_nursery() as nursery:
             await nursery.start(self.servers.run)
             yield self

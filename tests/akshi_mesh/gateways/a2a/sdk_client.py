@@ -32,11 +32,11 @@ class Gateway:
     editor: str
     other: str
     receiver: str
-    told: "Queue[tuple[Message, dict[str, Any]]]"
+    told: Queue[tuple[Message, dict[str, Any]]]
 
 
 @contextmanager
-def receiving() -> "Iterator[tuple[int, Queue[tuple[Message, dict[str, Any]]]]]":
+def receiving() -> Iterator[tuple[int, Queue[tuple[Message, dict[str, Any]]]]]:
     """Run an HTTP server that fails once, and then records its requests."""
     told: Queue[tuple[Message, dict[str, Any]]] = Queue()
     failures = iter([503])

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import httpx
 import pytest
@@ -26,7 +26,6 @@ from tests.promises import world
 pytestmark = pytest.mark.slow("processes")
 
 Json = dict[str, Any]
-TestT = TypeVar("TestT", bound=Callable[..., object])
 
 MUSTS: Final = {
     "CORE-SEND-001": "a message is answered with a task or a message",
@@ -185,7 +184,7 @@ UNKNOWN: Final = "0" * 64
 TIME: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z")
 
 
-def covers(*names: str) -> Callable[[TestT], TestT]:
+def covers[TestT: Callable[..., object]](*names: str) -> Callable[[TestT], TestT]:
     """Declare which requirements a test covers."""
 
     def mark(test: TestT) -> TestT:

@@ -566,7 +566,7 @@ def _copy(source: Path, target: Path) -> None:
         copy = target / path.name
         if path.is_symlink():
             with suppress(FileExistsError):
-                copy.symlink_to(os.readlink(path))  # noqa: PTH115 - for Python 3.8
+                copy.symlink_to(os.readlink(path))
         elif path.is_dir():
             _copy(path, copy)
         else:

@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import Any, Dict  # noqa: UP035 - for Python 3.8
+from typing import Any, Dict
 
 from akshi_git import (
     BASE,
@@ -27,7 +27,7 @@ from akshi_git import (
 )
 from akshi_snapshot import Snapshot, snapshot_of
 
-Json = Dict[str, Any]  # noqa: UP006 - for Python 3.8
+Json = Dict[str, Any]
 
 TURNS = "refs/akshi/turns"  # the last commit that `record_turn` made
 TURN_BYTES_MAX = 20 << 20  # new file contents in one such commit; this much fits in a bundle

@@ -10,12 +10,12 @@ import http.client
 import json
 from contextlib import closing
 from pathlib import Path
-from typing import Any, Dict  # noqa: UP035 - for Python 3.8
+from typing import Any, Dict
 
 from akshi_agent import RefusedByNode, Task
 from akshi_git import BUNDLE_PART, KEY
 
-Json = Dict[str, Any]  # noqa: UP006 - for Python 3.8
+Json = Dict[str, Any]
 
 INLINE_BYTES_MAX = 22 << 10  # per part, as JSON; two parts must fit in a 48 KiB result
 IMAGE_BYTES_MAX = 5 << 20  # the providers' limit; a larger image is passed as a file

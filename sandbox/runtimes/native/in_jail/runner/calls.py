@@ -42,7 +42,7 @@ _THREADS_PER_TASK = STARTED_MAX + 8  # more would only wait for the node, and us
 
 class _ThreadJob(threading.local):
     abandoned: Future[Any] | None = None  # done once no coroutine waits for this thread
-    turn: "threading.Lock | None" = None  # in a thread of `together`
+    turn: threading.Lock | None = None  # in a thread of `together`
 
 
 _job = _ThreadJob()
@@ -238,7 +238,7 @@ def _background(task: RunnerTask, function: str, first: Any, listed: str = "") -
     number = next(link.numbers)
     try:
         task.started[number] = _start(task, first, *json.loads(listed))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise _invalid(f"expected a JSON array with the arguments of {first}") from None
     return str(number)
 

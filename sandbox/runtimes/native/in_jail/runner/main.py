@@ -7,6 +7,7 @@ The agent always runs in the main thread: one task at a time, or in one event lo
 import asyncio
 import importlib.util
 import inspect
+import multiprocessing.context
 import os
 import queue
 import socket
@@ -90,13 +91,10 @@ def _install_hooks() -> None:
     akshi_agent._propagate_task_ids()
     akshi_agent._allow_many_threads()
     os.register_at_fork(after_in_child=_disconnect)
-    if sys.version_info >= (3, 14):
-        import multiprocessing.context
-
-        # Agents may rely on `fork`, which the runner has always used. Unlike `set_start_method`,
-        # this lets the agent choose another method.
-        default: Any = multiprocessing.context._default_context
-        default._default_context = multiprocessing.get_context("fork")
+    # Agents may rely on `fork`. Unlike `set_start_method`,
+    # this lets the agent choose another method.
+    default: Any = multiprocessing.context._default_context
+    default._default_context = multiprocessing.get_context("fork")
 
 
 def _disconnect() -> None:

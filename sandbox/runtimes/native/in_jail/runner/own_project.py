@@ -27,7 +27,7 @@ class OwnProject:
             settings = tomllib.loads((self._folder / "pyproject.toml").read_text("utf-8"))
             name, version = settings["project"]["name"], settings["project"]["version"]
             is_asked = _canonical(name) == _canonical(getattr(context, "name", None) or "")
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return []
         if not is_asked or "build-system" not in settings:
             return []

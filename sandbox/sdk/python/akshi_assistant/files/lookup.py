@@ -27,7 +27,7 @@ if TYPE_CHECKING:
         def documents(self) -> list[str]: ...
 
 
-def locate(grants: "FileGrants", typed: str) -> tuple[str, str | Json]:
+def locate(grants: FileGrants, typed: str) -> tuple[str, str | Json]:
     """Return the path of the one file that `typed` names, and its local path or file part.
 
     Raises NotCalled if no file or several files match, or if the search was incomplete.
@@ -53,7 +53,7 @@ def locate(grants: "FileGrants", typed: str) -> tuple[str, str | Json]:
     raise NotCalled("\n".join(warnings).rstrip(".") or "no file has this name; use find_files")
 
 
-def read(grants: "FileGrants", path: str, part: int) -> str:
+def read(grants: FileGrants, path: str, part: int) -> str:
     """Return part number `part` of a file's text, after its path if that had to be looked up."""
     address, _ = remote.split(path, grants.documents)
     if address:  # the file is on another device
@@ -80,7 +80,7 @@ def read(grants: "FileGrants", path: str, part: int) -> str:
     return _text_at(grants, full_path, part)  # if this is not a file either, the node says why
 
 
-def _text_at(grants: "FileGrants", path: str, part: int) -> str:
+def _text_at(grants: FileGrants, path: str, part: int) -> str:
     """Like `_text_of`, but the stored name may be in another Unicode normalization form."""
     try:
         return _text_of(grants, path, part)
@@ -91,7 +91,7 @@ def _text_at(grants: "FileGrants", path: str, part: int) -> str:
         raise
 
 
-def _text_of(grants: "FileGrants", path: str, part: int) -> str:
+def _text_of(grants: FileGrants, path: str, part: int) -> str:
     """Return a part of a file's text. A writable note is shown as it is, so it can be edited."""
     is_writable = any(path.startswith(f"{folder}/") for folder in grants.writable)
     text = note_text(path) if is_writable else None

@@ -2,17 +2,14 @@
 
 import re
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
 
 import akshi
 from akshi_values import Fault
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 _FILE_FAULTS = ("invalid", "not-allowed", "unavailable")
 
 
-def try_read(read: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T | None:
+def try_read[**P, T](read: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T | None:
     """Call `read`. Return None after a fault that concerns only that file, and raise any other."""
     try:
         return read(*args, **kwargs)

@@ -29,7 +29,7 @@ _OFFLINE = "{agent} is offline."
 _LATER = "The job is queued, and its result will arrive in this conversation."
 
 
-def tools(grants: "Grants") -> list[Tool]:
+def tools(grants: Grants) -> list[Tool]:
     """Return `ask_agent`, if the task may ask any agent."""
     if not grants.agents:
         return []
@@ -54,14 +54,14 @@ def tools(grants: "Grants") -> list[Tool]:
     ]
 
 
-def _address(grants: "Grants", typed: str) -> str:
+def _address(grants: Grants, typed: str) -> str:
     """Complete an agent's name to its address, since models often leave out the node."""
     typed = typed.strip()
     matches = [address for address in grants.agents if address.endswith(f"/{typed}")]
     return matches[0] if len(matches) == 1 else typed
 
 
-def _ask_agent(grants: "Grants", schema: Json, arguments: Json) -> Result:
+def _ask_agent(grants: Grants, schema: Json, arguments: Json) -> Result:
     if problem := problem_in(arguments, schema, "ask_agent"):
         raise NotCalled(problem)
     address = _address(grants, arguments["agent"])
@@ -72,7 +72,7 @@ def _ask_agent(grants: "Grants", schema: Json, arguments: Json) -> Result:
     return partial(_result, grants, address, task_id)
 
 
-def _result(grants: "Grants", address: str, task_id: str) -> str | Shown:
+def _result(grants: Grants, address: str, task_id: str) -> str | Shown:
     """Wait for a subtask to end, while the task's sender answers its questions."""
     dialogue = ""
     while (ended := akshi.a2a.wait([task_id], _FOREVER_MS)) is not None:

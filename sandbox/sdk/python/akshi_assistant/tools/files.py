@@ -32,7 +32,7 @@ _TAG = re.compile(r"<(?=[A-Za-z/!?])(?![\w.+-]+@[\w.-]+>)")
 _OTHER_FORMAT = re.compile(r"(?i)\.(pdf|docx?|xlsx?|pptx?|od[tsp]|rtf|csv|html?|ics|png|jpe?g)$")
 
 
-def tools(grants: "Grants") -> list[Tool]:
+def tools(grants: Grants) -> list[Tool]:
     """Return the file tools that the task's folders and documents agents allow."""
     offered = []
     if grants.folders:
@@ -44,12 +44,12 @@ def tools(grants: "Grants") -> list[Tool]:
     return offered
 
 
-def _read_file(grants: "Grants", path: str, part: int = 1) -> str:
+def _read_file(grants: Grants, path: str, part: int = 1) -> str:
     """Read a text, PDF or office file."""
     return lookup.read(grants, path, part)
 
 
-def _find_files(grants: "Grants", query: str) -> str:
+def _find_files(grants: Grants, query: str) -> str:
     """Search the user's notes and files by keywords, and show what matches."""
     # If the query names a list, stop there. Reading other files or asking an agent would add to the
     # task's data flow label, and ticking off an item of the list would then need approval.
@@ -71,7 +71,7 @@ def _find_files(grants: "Grants", query: str) -> str:
     return "\n".join([lookup.quoted(lines) if lines else "No file was found.", *notes])
 
 
-def _send_file(grants: "Grants", path: str) -> str:
+def _send_file(grants: Grants, path: str) -> str:
     """Send the user one of their files, by its name or path."""
     found, file = lookup.locate(grants, path)
     # Hidden files, such as .env and .git/config, often hold credentials.
@@ -108,7 +108,7 @@ def _draft_filename(name: str) -> str:
 
 
 def _total_table(
-    grants: "Grants",
+    grants: Grants,
     path: str,
     column: str,
     *,
@@ -133,7 +133,7 @@ def _attach(file: Json) -> None:
 
 def _with_grants(
     function: Callable[..., str], verb: str, *, is_trusted: bool = True
-) -> Callable[["Grants"], Tool]:
+) -> Callable[[Grants], Tool]:
     """Like `tool_of`, for a function whose first parameter is the grants of a task.
 
     The signature is read once, and the result builds the tool for a task. A call's title is `verb`
@@ -148,7 +148,7 @@ def _with_grants(
     schema = object_schema({item.name: item.annotation for item in parameters}, required)
     strings = {key for key, kind in schema["properties"].items() if kind.get("type") == "string"}
 
-    def call(grants: "Grants", arguments: Json) -> str:
+    def call(grants: Grants, arguments: Json) -> str:
         given = {key: value for key, value in arguments.items() if value is not None}
         # Models write a year or an invoice number as a number.
         for key in strings & given.keys():

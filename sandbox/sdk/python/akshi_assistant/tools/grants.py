@@ -61,7 +61,7 @@ class Grants:
     has_late_question: bool = False
 
     @classmethod
-    def of_task(cls) -> "Grants":
+    def of_task(cls) -> Grants:
         """Ask the node for the grants of the current task."""
         answer: Json = call_node("grants")
         known = {member.name for member in fields(cls)}  # a newer node may report more

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 LISTED_MAX = 200  # directory entries per call
 
 
-def listing_tool(grants: "Grants") -> Tool:
+def listing_tool(grants: Grants) -> Tool:
     """Return `list_files`, with the task's folders in its description."""
     description = f"{_LIST_FILES.description} Yours: {', '.join(grants.folders)}"
     return replace(_LIST_FILES, description=description)

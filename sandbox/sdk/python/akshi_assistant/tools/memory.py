@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
 
 
-def tools(grants: "Grants") -> list[Tool]:
+def tools(grants: Grants) -> list[Tool]:
     """Return `remember` and `forget`, if the task may use the memory."""
     if not grants.has_memory:
         return []

@@ -25,7 +25,7 @@ _NO_ITEMS: list[str] = []  # never modified
 _UNCHANGED_PREFIX = "nothing to change: "
 
 
-def tools(grants: "Grants") -> list[Tool]:
+def tools(grants: Grants) -> list[Tool]:
     """Return the note tools, if the task may write to a directory."""
     return _TOOLS if grants.writable else []
 

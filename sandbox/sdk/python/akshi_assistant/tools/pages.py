@@ -33,7 +33,7 @@ _RESERVED_URL = r"\w+://([^/?]*[.@])?akshi\.internal\.?(:\d*)?([/?]|$)"
 _BYTE_ORDER_MARKS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 
 
-def page_tools(grants: "Grants", reader: "PageReader") -> list[Tool]:
+def page_tools(grants: Grants, reader: PageReader) -> list[Tool]:
     """Return a `read_page` tool that reads with `reader`, if the task may read pages."""
     # Each task has its own reader, but deriving a tool from a signature is slow and would delay the
     # first token. So the definition comes from `_READ_PAGE`, which is built once at import time,

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
 
 
-def tools(grants: "Grants") -> list[Tool]:
+def tools(grants: Grants) -> list[Tool]:
     """Return `recall`, if the task may use the memory."""
     return [_RECALL] if grants.has_memory else []
 

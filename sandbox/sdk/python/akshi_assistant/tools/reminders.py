@@ -31,7 +31,7 @@ _IN_ENGLISH = "Translate the time into English."
 WATCHED_PAGE = "Only when this page changes: "
 
 
-def tools(grants: "Grants") -> list[Tool]:
+def tools(grants: Grants) -> list[Tool]:
     """Return the schedule tools that the task may use. A watcher's run may only pause itself."""
     if grants.has_schedules:
         return list(TOOLS)

@@ -21,7 +21,7 @@ _DESCRIPTION = (
 )
 
 
-def research_tool(grants: "Grants") -> Tool:
+def research_tool(grants: Grants) -> Tool:
     """Return `research`, which sends a question to the task's research agent."""
     schema = object_schema({"question": str}, ["question"])
     call = partial(_research, grants, schema)
@@ -32,7 +32,7 @@ def _research_title(arguments: Json) -> str:
     return f"researched “{arguments['question']}”"
 
 
-def _research(grants: "Grants", schema: Json, arguments: Json) -> Result:
+def _research(grants: Grants, schema: Json, arguments: Json) -> Result:
     """Send the question, and return a function that waits for the answer and records its URLs."""
     if problem := problem_in(arguments, schema, "research"):
         raise NotCalled(problem)

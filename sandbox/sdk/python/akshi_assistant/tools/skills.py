@@ -24,7 +24,7 @@ _INTRODUCTION = (
 )
 
 
-def tools(grants: "Grants") -> list[Tool]:
+def tools(grants: Grants) -> list[Tool]:
     """Return `read_skill`, if the task may use a skill."""
     if not grants.skills:
         return []

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from akshi_assistant.tools.grants import Grants
 
 
-def tools(grants: "Grants") -> list[Tool]:
+def tools(grants: Grants) -> list[Tool]:
     """Return the web tools that the task may use."""
     # With a grant for the whole web, the node itself follows redirects between public hosts.
     reader = PageReader(() if grants.has_web else grants.hosts)

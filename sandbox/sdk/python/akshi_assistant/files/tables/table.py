@@ -8,14 +8,12 @@ import re
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
-from typing import TypeVar
 
 from akshi_assistant.errors import NotCalled
 from akshi_assistant.files import cells
 from akshi_assistant.files.tables.layout import TOP_ROWS, Row, column_in
 from akshi_assistant.files.tables.quotes import problem, shown
 
-_ValueT = TypeVar("_ValueT", Decimal, date)
 _SAMPLE_ROWS = 3  # quoted below the header in a refusal
 _DATE_WITHOUT_DOTS = re.compile(r"\d\d?[-/ ]\d")  # the start of "03/04/2026" or "3-4-26"
 
@@ -152,7 +150,9 @@ def _padded(texts: list[str], width: int) -> list[str]:
     return texts if len(texts) >= width else texts + [""] * (width - len(texts))
 
 
-def _possible_values(readings: dict[str, _ValueT], conventions: set[str]) -> list[_ValueT]:
+def _possible_values[ValueT: (Decimal, date)](
+    readings: dict[str, ValueT], conventions: set[str]
+) -> list[ValueT]:
     """Return a cell's distinct values, or just one if its column uses a single convention."""
     values = list(readings.values())
     if len(values) < 2 or values[0] == values[1]:
@@ -163,6 +163,6 @@ def _possible_values(readings: dict[str, _ValueT], conventions: set[str]) -> lis
     return [readings[convention]]
 
 
-def _ambiguity(cell: str, readings: dict[str, _ValueT]) -> NotCalled:
+def _ambiguity[ValueT: (Decimal, date)](cell: str, readings: dict[str, ValueT]) -> NotCalled:
     why = "a cell is ambiguous; the user must save dates as YYYY-MM-DD, and amounts with cents"
     return problem(why, f"{cell} can mean {' or '.join(map(str, readings.values()))}")
