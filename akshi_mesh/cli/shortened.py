@@ -25,7 +25,8 @@ def note_shortened(shown: int, noun: str, rest: str, *, is_certain: bool = True)
 def same_command(**changed: object) -> str:
     """Return the running command line with `changed` parameters. None leaves an option out."""
     context = click.get_current_context()
-    values = {**context.params, **changed, "home": None, "config": None}  # `hint` adds these two
+    values: dict[str, Any] = {**context.params, **changed}
+    values |= {"home": None, "config": None}  # `hint` adds these two
     names: list[str] = []
     level = context
     while level.parent is not None:

@@ -59,7 +59,7 @@ def _of_message(body: Json) -> Iterator[Json]:
 
 
 def _of_response(body: Json) -> Iterator[Json]:
-    begun = body | {"status": "in_progress", "output": [], "usage": None}
+    begun: Json = body | {"status": "in_progress", "output": [], "usage": None}
     yield {"type": "response.created", "response": begun}
     for index, item in enumerate(_objects(body.get("output"))):
         at = {"output_index": index, "item_id": item.get("id")}

@@ -94,7 +94,7 @@ class DeltaChat:
         # would include the request of a phone that scans the link before then.
         with trio.move_on_after(FIRST_FETCH_S):
             await self._call("wait_for_all_work_done")
-        self._invitation = await self._call("get_chat_securejoin_qr_code", None)
+        self._invitation = str(await self._call("get_chat_securejoin_qr_code", None))
         return self._invitation
 
     async def wait_invited(self) -> ChatUser:

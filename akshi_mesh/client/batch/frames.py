@@ -24,7 +24,8 @@ def rows_of(inputs: Any) -> Iterator[object]:
         return map(_gaps_as_none, inputs.to_list())
     if _is_instance(inputs, "polars", "LazyFrame"):
         raise TypeError("a LazyFrame has no rows yet; call its collect() first")
-    return iter(inputs)
+    rows: Iterator[object] = iter(inputs)
+    return rows
 
 
 def _is_instance(value: object, library: str, name: str) -> bool:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -99,7 +99,8 @@ def _some_of(paths: Sequence[str]) -> str:
 def _note_limits(spec: AgentSpec, wishes: AgentWishes) -> None:
     """Warn if a deployed agent would have lower limits than here, or needs a higher ceiling."""
     memory_mb = wishes.limits.get("memory_mb", 0)
-    deployed = replace(spec, **{"fuel": FUEL_DEFAULT} | default_limits(spec))
+    limits: dict[str, Any] = {"fuel": FUEL_DEFAULT, **default_limits(spec)}
+    deployed = replace(spec, **limits)
     given_mb = deployed.memory_mb
     if memory_mb > given_mb:
         output.note(

@@ -34,7 +34,7 @@ def _assistant_functions() -> dict[str, type[HostCall]]:
     return GUARDED_FUNCTIONS
 
 
-_SHOWN: Final = (
+_SHOWN: Final[dict[str, type[HostCall]]] = (
     FUNCTIONS
     | _assistant_functions()
     # A task with mounts counts as reading those folders.

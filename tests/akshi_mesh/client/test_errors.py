@@ -2,6 +2,7 @@
 
 import inspect
 import pickle
+from annotationlib import Format
 from unittest.mock import AsyncMock
 
 import pytest
@@ -37,7 +38,9 @@ def check_round_trip(error):
 def test_public_error_survives_pickling(kind):
     arguments = {
         name: BY_NAME.get(name) or BY_TYPE.get(parameter.annotation, name)
-        for name, parameter in inspect.signature(kind).parameters.items()
+        for name, parameter in inspect.signature(
+            kind, annotation_format=Format.FORWARDREF
+        ).parameters.items()
     }
     check_round_trip(kind(**arguments))
 

@@ -241,7 +241,8 @@ async def allow(view: View) -> Response:
     else:
         journals = _journals_in(rights["allow"])
         others = [text for text in rights["allow"] if text not in journals]
-        await view.call(trust_operations.add, did, **rights | {"allow": others})
+        unshared: dict[str, Any] = rights | {"allow": others}
+        await view.call(trust_operations.add, did, **unshared)
         for text, journal in journals.items():
             is_reader = text.startswith("reader:")
             shared = await view.call(journal_operations.share, journal, did, read_only=is_reader)
@@ -362,12 +363,14 @@ async def make_invitation(view: View) -> Response:
         for text, name in _journals_in(rights["allow"]).items()
         if text.startswith("reader:")
     }
+    others = [text for text in rights["allow"] if text not in readers]
+    offered: dict[str, Any] = rights | {"allow": others}
     made = await view.call(
         invite_operations.make,
         name=form.get("name", "").strip() or None,
         until_ms=now_ms() + int(hours) * 3_600_000,
         read_only=list(readers.values()),
-        **rights | {"allow": [text for text in rights["allow"] if text not in readers]},
+        **offered,
     )
     code = segno.make(made.line, error="l")
     dark = [

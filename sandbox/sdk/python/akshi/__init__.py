@@ -61,7 +61,6 @@ from akshi._approval import approval, approval_async
 from akshi._database import database
 from akshi._files import files
 from akshi._filesystem import filesystem
-from akshi._host import _ResultT
 from akshi._http import http
 from akshi._inference import inference
 from akshi._journal import Journal, journal
@@ -152,7 +151,7 @@ _written = _files._written
 _fetch = _http._fetch
 
 
-def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
+def _together[ResultT](jobs: Sequence[Callable[[], ResultT]]) -> list[ResultT]:
     """Run `jobs` in order. The node's Python runtime replaces this with a concurrent version."""
     return [job() for job in jobs]
 
@@ -160,9 +159,9 @@ def _together(jobs: Sequence[Callable[[], _ResultT]]) -> list[_ResultT]:
 @overload
 def records(name: str, cls: None = None) -> Records[Json]: ...
 @overload
-def records(
-    name: str, cls: type[_ResultT], *, store_validated: bool | None = None
-) -> Records[_ResultT]: ...
+def records[ResultT](
+    name: str, cls: type[ResultT], *, store_validated: bool | None = None
+) -> Records[ResultT]: ...
 def records(name: str, cls: Any = None, *, store_validated: bool | None = None) -> Any:
     """Return the records of a journal, as dicts or instances of `cls`. Needs `journal:NAME`.
 

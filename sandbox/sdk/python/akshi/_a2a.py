@@ -10,7 +10,7 @@ from akshi_values import Ended, Fault, Message, Parts, joined
 from wit_world.imports import a2a as _a2a
 
 from akshi._files import _loaded, _parts, _written
-from akshi._host import _TIMEOUT_MS_MAX, _async, _ResultT, _timeout_ms, runtime
+from akshi._host import _TIMEOUT_MS_MAX, _async, _timeout_ms, runtime
 
 
 class a2a:
@@ -20,9 +20,9 @@ class a2a:
 
         @overload
         @staticmethod
-        def request(
-            target: str, data: object, *, returns: type[_ResultT], timeout: float | None = None
-        ) -> _ResultT: ...
+        def request[ResultT](
+            target: str, data: object, *, returns: type[ResultT], timeout: float | None = None
+        ) -> ResultT: ...
 
         @overload
         @staticmethod
@@ -132,9 +132,9 @@ class a2a:
 
         @overload
         @staticmethod
-        async def request_async(
-            target: str, data: object, *, returns: type[_ResultT], timeout: float | None = None
-        ) -> _ResultT: ...
+        async def request_async[ResultT](
+            target: str, data: object, *, returns: type[ResultT], timeout: float | None = None
+        ) -> ResultT: ...
 
         @overload
         @staticmethod

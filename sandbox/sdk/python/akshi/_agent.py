@@ -20,13 +20,15 @@ from componentize_py_types import Err
 
 from akshi._declaration import check_declaration
 from akshi._files import _compact, _loaded, _written, files
-from akshi._host import _fault, _is_library_value, _named, _Parameters, _plain, _ResultT, runtime
+from akshi._host import _fault, _is_library_value, _named, _plain, runtime
 
 _SCHEMA_QUERY = '{"schemas":true}'  # the node passes this in place of a task
 _FAILURES = (BadInput, GiveUp, Fault, Err)  # any other exception is a bug
 
 
-def typed(answer: Callable[_Parameters, _ResultT]) -> Callable[_Parameters, _ResultT]:
+def typed[**Parameters, ResultT](
+    answer: Callable[Parameters, ResultT],
+) -> Callable[Parameters, ResultT]:
     """Decorate an `answer` function that takes and returns annotated values instead of a task.
 
     The first parameter receives the task's validated JSON, and an optional second one receives the

@@ -18,7 +18,7 @@ from akshi_schema.convert import RESULT, Shape, shape_of
 from akshi_values import BadInput, Fault, GiveUp, Json, Rejected, StepFailed
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._host import SdkState, _base64, _is_in_step, _plain, _ResultT, runtime
+from akshi._host import SdkState, _base64, _is_in_step, _plain, runtime
 from akshi._task import task
 
 _ORIGIN = "http://task.akshi.internal/"
@@ -28,7 +28,7 @@ _BUSY_PAUSE_S = 0.05  # while the audit log's rate limit refuses the end of a st
 _KEPT_ERRORS = (Rejected, BadInput, GiveUp)  # subclasses first
 
 
-def step(function: Callable[..., _ResultT], *arguments: object) -> _ResultT:
+def step[ResultT](function: Callable[..., ResultT], *arguments: object) -> ResultT:
     """Call `function(*arguments)` once for this task. If the task runs again, return that result.
 
     Put a task's SQL into steps, so that the task survives a restart and can wait for a person.
@@ -54,15 +54,15 @@ def step(function: Callable[..., _ResultT], *arguments: object) -> _ResultT:
         with this.running():
             this.returned(function(*arguments))
         this.end()
-    return typing.cast(_ResultT, this.result())
+    return typing.cast(ResultT, this.result())
 
 
 @overload
-async def step_async(
-    function: Callable[..., Coroutine[Any, Any, _ResultT]], *arguments: object
-) -> _ResultT: ...
+async def step_async[ResultT](
+    function: Callable[..., Coroutine[Any, Any, ResultT]], *arguments: object
+) -> ResultT: ...
 @overload
-async def step_async(function: Callable[..., _ResultT], *arguments: object) -> _ResultT: ...
+async def step_async[ResultT](function: Callable[..., ResultT], *arguments: object) -> ResultT: ...
 async def step_async(function: Callable[..., Any], *arguments: object) -> Any:
     """Like `step`. It awaits an `async def`, and runs any other function in a thread.
 

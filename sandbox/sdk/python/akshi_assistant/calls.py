@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import groupby
+from typing import Any
 
 import akshi
 from akshi_assistant.node import Reporter
@@ -79,7 +80,9 @@ class ToolRunner:
         if ask_user is not None:
             self._tools[ask_user.name] = ask_user
         self._listed = [name for name, tool in self._tools.items() if tool.is_listed]
-        self.definitions = [self._tools[name].definition | {"name": name} for name in self._listed]
+        self.definitions: list[dict[str, Any]] = [
+            self._tools[name].definition | {"name": name} for name in self._listed
+        ]
         if akshi._host.runtime.is_node:
             for definition in self.definitions:  # a host call sorts the keys of every object
                 if isinstance(properties := definition["inputSchema"].get("properties"), dict):

@@ -1,6 +1,5 @@
 """Fixtures like those of `importer.py`, whose command reaches a `Desk` instead of a node."""
 
-import inspect
 import json
 from concurrent.futures import Future
 from functools import partial
@@ -26,7 +25,7 @@ class DeskClient:
         self._token = token
 
     def call(self, operation, *args, **kwargs):
-        caller = [OWNER] if "caller" in inspect.signature(operation.function).parameters else []
+        caller = [OWNER] if operation._wants_caller else []
         call = partial(operation.function, self._desk.records, *caller, *args, **kwargs)
         return json.loads(json.dumps(trio.from_thread.run(call, trio_token=self._token)))
 

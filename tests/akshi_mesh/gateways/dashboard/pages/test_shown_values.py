@@ -1,7 +1,6 @@
 """A table finds whatever it shows, on every page, whatever its first records hold."""
 
 import html
-import inspect
 import json
 import random
 import re
@@ -45,7 +44,7 @@ class DeskApi(FakeApi):
     async def call(self, caller, operation, /, *args, **kwargs):
         if operation.function.__module__ != operations.__name__:
             return await super().call(caller, operation, *args, **kwargs)
-        owner = [OWNER] if "caller" in inspect.signature(operation.function).parameters else []
+        owner = [OWNER] if operation._wants_caller else []
         return await operation.function(self.desk.records, *owner, *args, **kwargs)
 
 
