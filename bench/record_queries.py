@@ -153,7 +153,9 @@ def _updates(count: int) -> tuple[_UpdateCosts, _UpdateCosts]:
     for is_indexed in True, False:
         with temporary_directory() as path, running_node(path, "office") as node:
             records = node.client.records(JOURNAL)
-            read = partial(node.client.call, operations.list_, JOURNAL, limit=1)
+            read: Callable[[], object] = partial(
+                node.client.call, operations.list_, JOURNAL, limit=1
+            )
             if is_indexed:
                 read = partial(
                     node.client.call, operations.find, JOURNAL, conditions, order_by="price"

@@ -6,6 +6,7 @@ goes through `CallContext`, so functions can be tested without a node.
 """
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
@@ -500,7 +501,9 @@ class HostCall:
     example: ClassVar[tuple[object, ...] | None] = None
 
     def __init_subclass__(cls) -> None:
-        arguments = inspect.signature(cls.read).parameters.values()
+        arguments = inspect.signature(
+            cls.read, annotation_format=Format.FORWARDREF
+        ).parameters.values()
         cls.parameters = tuple(
             _PARAMETERS[argument.annotation]
             for argument in arguments

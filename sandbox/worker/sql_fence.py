@@ -39,7 +39,7 @@ CHECKPOINT_PAGES = 256
 WAL_BYTES_KEPT = 1 << 20  # the WAL's size after a checkpoint
 CACHE_KIB = 4_096
 _WORD = re.compile(r"[a-z0-9_]+")
-_OF_FTS5 = "data_version"  # the pragma that FTS5 uses to detect other connections' changes
+_OF_FTS5 = ("data_version", "encoding")  # the pragmas that FTS5 reads for a guest
 _OURS = "that table belongs to the node"
 
 _LIMITS = (
@@ -120,7 +120,7 @@ class Fence:
         self._allowed: frozenset[int] | None = None  # None: the node's own statements run
         self._db = db
         self._pages = pages
-        self._names_pragma = False
+        self._named_pragmas: list[str] = []
         _check_format(db)
         sql_vectors.load(db)
         _configure(db, pages, durability)
@@ -150,7 +150,7 @@ class Fence:
         has to be checked instead.
         """
         low = sql.lower()
-        self._names_pragma = _OF_FTS5 in low
+        self._named_pragmas = [name for name in _OF_FTS5 if name in low and "pragma" in low]
         if ("natural" in low or "using" in low) and any(map(self._is_ours, _WORD.findall(low))):
             raise ActFailed(FaultCode.NOT_ALLOWED, _OURS)
 
@@ -189,7 +189,7 @@ class Fence:
     ) -> int:
         if self._allowed is None:
             return apsw.SQLITE_OK
-        if action == apsw.SQLITE_PRAGMA and first == _OF_FTS5 and not self._names_pragma:
+        if action == apsw.SQLITE_PRAGMA and first in _OF_FTS5 and first not in self._named_pragmas:
             return apsw.SQLITE_OK
         if action not in self._allowed:
             word = str(apsw.mapping_authorizer_function[action]).removeprefix("SQLITE_")

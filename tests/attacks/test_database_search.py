@@ -19,7 +19,7 @@ def test_full_text_search_works_before_and_after_commit(tmp_path) -> None:
     writer.sql.close()
     reader = Guest(tmp_path / "a.db")
     assert reader.asks(find, "tea") == [["green <tea>"]]
-    assert reader.asks("SELECT count(*) FROM terms") == [[4]]
+    assert reader.asks("SELECT count(*) AS encoding FROM terms") == [[4]]
     reader.does("DROP TABLE notes")
 
 
@@ -38,6 +38,9 @@ def test_virtual_tables_give_no_access_to_forbidden_features(tmp_path) -> None:
     guest = Guest(tmp_path / "a.db")
     guest.does("CREATE VIRTUAL TABLE f USING fts5(a)")
     guest.is_refused("PRAGMA data_version")
+    guest.is_refused("PRAGMA encoding")
+    guest.is_refused("/**/ pragma 'ENCODING' = 'UTF-16'")
+    guest.is_refused("SELECT * FROM pragma_encoding", "belongs to the node")
     guest.is_refused("SELECT fts5('x')")
     guest.is_refused("SELECT vec_debug()")
     guest.is_refused("CREATE VIRTUAL TABLE temp.t USING fts5(a)", "not allowed")

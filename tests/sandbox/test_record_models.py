@@ -207,7 +207,7 @@ class Cat(BaseModel):
 class Dog(BaseModel):
     kind: Literal["dog"] = Field("dog", serialization_alias="type")
     name: str = Field("", serialization_alias="petName")
-    friends: list[Cat | Dog] = []
+    friends: list["Cat | Dog"] = []
 
 
 class Pair(NamedTuple):

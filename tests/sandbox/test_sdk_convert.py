@@ -35,13 +35,13 @@ class Level(IntEnum):
 
 class Options(TypedDict):
     size: int
-    color: NotRequired[str]
+    color: "NotRequired[str]"
 
 
 @dataclass
 class Tree:
     name: str
-    children: list[Tree] = field(default_factory=list)
+    children: list["Tree"] = field(default_factory=list)
 
 
 @dataclass

@@ -7,7 +7,7 @@ from dataclasses import make_dataclass
 from datetime import date
 from decimal import Decimal
 from enum import IntEnum
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import pydantic
 import pytest
@@ -29,14 +29,14 @@ class Costed(Price, extra="allow"):
     margin: int = 7
 
 
-class Page[T](BaseModel):
+class Page(BaseModel, Generic[T]):
     item: T
     cents: Cents = 0
 
 
 class Tree(BaseModel):
     name: str = Field(alias="nodeName", min_length=1)
-    children: list[Tree] = []
+    children: list["Tree"] = []
 
     @computed_field
     def size(self) -> int:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, fields, make_dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import IntEnum
-from typing import Annotated, Any, Final, Literal, TypeVar, Union
+from typing import Annotated, Any, Final, Generic, Literal, TypeVar, Union
 from uuid import UUID
 
 import pytest
@@ -44,24 +44,24 @@ Insured = record("Insured", to=str, value=float)
 
 
 @dataclass
-class Box[T]:
+class Box(Generic[T]):
     item: T
-    rest: Box[T] | None = None
+    rest: "Box[T] | None" = None
 
 
 @dataclass
-class Dated[T](Box[date]):
+class Dated(Box[date], Generic[T]):
     notes: list[T] = field(default_factory=list)
 
 
 @dataclass
 class Negated:
-    term: Negated | Scaled | int
+    term: "Negated | Scaled | int"
 
 
 @dataclass
 class Scaled:
-    term: Negated | Scaled | int
+    term: "Negated | Scaled | int"
     factor: int
 
 

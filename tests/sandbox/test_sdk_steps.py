@@ -31,7 +31,7 @@ def akshi(request):
     return akshi
 
 
-def read_stock(_item: Unknown) -> Stock:  # noqa: F821 - only the result's type matters
+def read_stock(_item: Unknown) -> "Stock":  # noqa: F821, UP037 - only the result's type matters
     return Stock(7, Decimal("3.50"))
 
 

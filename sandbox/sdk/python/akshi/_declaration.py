@@ -1,6 +1,7 @@
 """Recognize an `answer` that is declared wrongly, before its first task fails obscurely."""
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable
 from dataclasses import is_dataclass
 from typing import is_typeddict
@@ -22,8 +23,10 @@ def check_declaration(answer: Callable[..., object]) -> None:
         return
     try:
         # A decorator may pass other arguments to the function that it wraps.
-        signature = inspect.signature(answer, follow_wrapped=False)
-    except Exception:  # a builtin, or an annotation that only a type checker can evaluate
+        signature = inspect.signature(
+            answer, follow_wrapped=False, annotation_format=Format.FORWARDREF
+        )
+    except Exception:  # a builtin, or an annotation that fails
         return
     first = next(iter(signature.parameters.values()), None)
     if first and _expects_data(answer, first.annotation):

@@ -8,6 +8,7 @@ import json
 import sys
 import time
 import typing
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, nullcontext
 from functools import cache
@@ -228,10 +229,11 @@ def _name_of(function: object) -> str:
 @cache
 def _result_shape(function: FunctionType) -> Shape | None:
     """Return the shape of the function's return annotation, if it has one. Raises TypeError."""
-    if "return" not in function.__annotations__:
-        return None
     # The types of the parameters do not matter, and may only be known to a type checker.
-    returned = SimpleNamespace(__annotations__={"return": function.__annotations__["return"]})
+    annotations = get_annotations(function, format=Format.FORWARDREF)
+    if "return" not in annotations:
+        return None
+    returned = SimpleNamespace(__annotations__={"return": annotations["return"]})
     names = inspect.unwrap(function).__globals__
     try:
         return shape_of(typing.get_type_hints(returned, names, include_extras=True)["return"])

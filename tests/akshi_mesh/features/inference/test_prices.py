@@ -1,5 +1,6 @@
 """Tiered prices: a prompt reserves the highest tier it can reach, and is booked at its own."""
 
+import re
 from datetime import date
 
 import pytest
@@ -115,5 +116,5 @@ def test_doctor_names_a_route_that_is_priced_below_the_list():
 def test_unlisted_claude_point_release_is_compared_with_its_predecessor():
     route = ROUTE | {"model": "claude-opus-5-9", "price_in": "0.01USD", "price_out": "0.01USD"}
     unlisted, undercounted = price_notes(read_route(route, None), TODAY)
-    assert "claude-opus-5-5" in unlisted
+    assert re.search(r"the same as claude-opus-5-[5-8]$", unlisted)
     assert "the list price is" in undercounted

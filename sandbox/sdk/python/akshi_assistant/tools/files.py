@@ -6,6 +6,7 @@ The docstrings of the tool functions are sent to the model.
 
 import inspect
 import re
+from annotationlib import Format
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -143,7 +144,8 @@ def _with_grants(
     string. Its name is the function's name without the leading underscore.
     """
     name = function.__name__.lstrip("_")
-    parameters = list(inspect.signature(function).parameters.values())[1:]
+    signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
+    parameters = list(signature.parameters.values())[1:]
     required = [parameter.name for parameter in parameters if parameter.default is parameter.empty]
     schema = object_schema({item.name: item.annotation for item in parameters}, required)
     strings = {key for key, kind in schema["properties"].items() if kind.get("type") == "string"}
