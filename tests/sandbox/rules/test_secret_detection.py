@@ -56,7 +56,7 @@ def test_long_secret_is_redacted_from_its_first_third():
 
 
 def test_search_without_secrets_finds_nothing_and_does_no_work(monkeypatch):
-    for name in ("matcher", "_unquoted"):
+    for name in ("_matcher", "_unquoted"):
         monkeypatch.setattr(secrets, name, Mock(side_effect=AssertionError))
     search = Search([])
     assert not list(search.beginnings(TOKEN.encode()))
@@ -65,10 +65,10 @@ def test_search_without_secrets_finds_nothing_and_does_no_work(monkeypatch):
 
 def test_matcher_for_prefixes_is_built_once(monkeypatch):
     search = Search([WATCH])
-    monkeypatch.setattr(secrets, "matcher", Mock(wraps=secrets.matcher))
+    monkeypatch.setattr(secrets, "_matcher", Mock(wraps=secrets._matcher))
     for _ in range(2):
         assert list(search.beginnings(TOKEN.encode()))
-    secrets.matcher.assert_called_once()
+    secrets._matcher.assert_called_once()
 
 
 def test_data_without_escapes_is_not_decoded_and_searched_again(monkeypatch):
