@@ -22,6 +22,8 @@ STRANDS := .venv-frameworks/strands/.installed
 WHISPER := .venv-whisper/.whisper.cpp
 HYPERCORE := .venv-peers/hypercore/.installed
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
+# Ample for a slow mirror. The client of Hugging Face overflows on a timeout above 24 days.
+export HF_HUB_ETAG_TIMEOUT := 3600
 # Updates the package lists, unless another target has done so within the last hour.
 APT_UPDATE := { find build/.apt-updated -mmin -60 2>/dev/null | grep -q . || \
 	{ apt-get update -qq && mkdir -p build && touch build/.apt-updated; }; }
