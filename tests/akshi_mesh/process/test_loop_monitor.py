@@ -1,5 +1,6 @@
 """The loop monitor reports a slow event loop iteration (a turn) and the code that caused it."""
 
+import gc
 import re
 import sys
 import threading
@@ -120,6 +121,7 @@ def test_short_loop_turns_are_counted_but_not_reported() -> None:
 
 
 def test_reported_location_is_innermost_project_frame() -> None:
+    gc.collect()  # in a large test process, a collection could take up the whole turn
     (turn,) = turns_of(lambda: compute(200, lambda: escape_text("\x01" * 100_000)))
     assert turn.place.startswith("akshi_mesh/presentation/escape.py:")
 

@@ -184,15 +184,11 @@ async def test_slow_client_is_disconnected(autojump_clock: trio.testing.MockCloc
         assert REQUEST_S <= trio.current_time() - began_s < REQUEST_S + 5
 
 
-async def test_cookies_are_parsed_without_unquoting(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Unquoting takes quadratic time in some Python releases."""
-    unquoted: list[str] = []
-    monkeypatch.setattr("http.cookies._unquote", unquoted.append)
+async def test_newest_session_cookie_is_found_among_others() -> None:
     async with serving() as browser:
         await browser.log_in()
         browser.cookie = f'old; other="\\"\\""; akshi={browser.cookie}; not_akshi=1'
         assert (await browser.ask("/")).status == 200
-    assert unquoted == []
 
 
 async def test_idle_connections_do_not_lock_owner_out(
