@@ -6,6 +6,7 @@
     module.wasm    a component wrapper with a placeholder for a WASI 0.1 core module
     caller.wasm    the same, for a module that also calls our host functions
     library.wasm   the same, for a module that exports `run` and has no `main`
+    reactor.wasm   the same, for a library that also exports `_initialize`, as Rust's do
 
 `examples/build.py` calls this. The tools come from tests/locks/agents.lock.
 """
@@ -46,6 +47,7 @@ SOURCES: Final = {
     "module": (PREVIEW1, *_SHARED),
     "caller": (PREVIEW1, *_SHARED),
     "library": (PREVIEW1_LIBRARY, *_SHARED),
+    "reactor": (PREVIEW1_LIBRARY, *_SHARED),
 }
 _OF_AGENTS: Final = ("run", "incoming-handler")  # interfaces that a component exports itself
 _TYPES: Final = {"i32": "u32", "i64": "u64"}
@@ -159,12 +161,13 @@ def never(dummy: str, adapter: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _around_module(world: str, work: Path) -> bytes:
+def _around_module(part: str, work: Path) -> bytes:
     """Build a component wrapper with a placeholder where the core module goes.
 
     It is built around a dummy module that imports everything, so any real module can replace it.
     """
-    adapter = SOURCES[world][0]
+    adapter = SOURCES[part][0]
+    world = "library" if part == "reactor" else part
     preview1 = _wasm_tools(work, "print", adapter)
     types = _types(preview1)
     functions = re.findall(r"^  \(func \$(\w+) \(;\d+;\) \(type (\d+)\)", preview1, re.M)
@@ -192,6 +195,8 @@ def _around_module(world: str, work: Path) -> bytes:
             '(func (export "run") (param i32 i32) (result i32) unreachable)'
             '(func (export "cabi_post_run") (param i32))',
         )
+    if part == "reactor":
+        exports += '(func (export "_initialize"))'  # the wrapper calls it once, before `run`
     (work / "empty.wat").write_text(
         f'(module {imports} (memory (export "memory") 1) {exports} (data (i32.const 0) "{mark}"))'
     )

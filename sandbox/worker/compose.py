@@ -23,9 +23,9 @@ from sandbox.worker.contract import ContractBroken, check_import
 from sandbox.worker.settings import WASI_MODULE_MARK, WASI_PARTS
 
 # Read when the zygote starts, because its jailed children cannot open files.
-ADAPTER, WEB, PROGRAM, MODULE, CALLER, LIBRARY = (
+ADAPTER, WEB, PROGRAM, MODULE, CALLER, LIBRARY, REACTOR = (
     (WASI_PARTS / f"{part}.wasm").read_bytes()
-    for part in ("adapter", "web", "program", "module", "caller", "library")
+    for part in ("adapter", "web", "program", "module", "caller", "library", "reactor")
 )
 _START: Final = "akshi:program/start@0.1.0"
 _MAIN: Final = "wasi:cli/run"
@@ -100,11 +100,7 @@ def _around(module: bytes) -> bytes:
     """Wrap a core WebAssembly module in a WebAssembly component."""
     around = CALLER if b"akshi:agent/" in module else MODULE
     if _name("_start") + _MODULE_FUNCTION not in module and _name("run") in module:
-        around = LIBRARY
-        if _name("_initialize") + _MODULE_FUNCTION in module:
-            raise MalformedInput(
-                "a library module that exports _initialize is not supported; make it a component"
-            )
+        around = REACTOR if _name("_initialize") + _MODULE_FUNCTION in module else LIBRARY
     kinds = {kind: (began, end) for kind, began, end, _ in read_sections(module)}
     began, end = kinds.get(_MODULE_IMPORTS, (0, 0))
     first, write, rest = module[began:end].partition(_WRITE)

@@ -163,3 +163,28 @@ def test_a_refused_web_request_is_an_error_that_the_log_explains(engine: WasmEng
 def test_compose_refuses_a_program_that_cannot_run(engine: WasmEngine, wat: str, why: str) -> None:
     with pytest.raises(ContractBroken, match=why):
         engine.compile(wat2wasm(wat))
+
+
+# A library that answers with one digit, which counts the calls of its `{export}`.
+LIBRARY = """
+(module
+  (memory (export "memory") 4)
+  (global $free (mut i32) (i32.const 1024))
+  (data (i32.const 0) "\\00\\00\\00\\00\\10\\00\\00\\00\\0e\\00\\00\\00")
+  (data (i32.const 16) "[{{\\"text\\":\\"0\\"}}]")
+  (func (export "{export}")
+    (i32.store8 (i32.const 26) (i32.add (i32.load8_u (i32.const 26)) (i32.const 1))))
+  (func (export "cabi_realloc") (param i32 i32 i32) (param $size i32) (result i32)
+    (global.get $free)
+    (global.set $free (i32.add (global.get $free) (local.get $size))))
+  (func (export "run") (param i32 i32) (result i32) (i32.const 0))
+  (func (export "cabi_post_run") (param i32)))
+"""
+
+
+@pytest.mark.parametrize(("export", "calls"), [("_initialize", "1"), ("other", "0")])
+def test_library_is_initialized_once_if_it_exports_initialize(
+    engine: WasmEngine, export: str, calls: str
+) -> None:
+    code = engine.compile(wat2wasm(LIBRARY.format(export=export)))
+    assert answer(engine, code, "") == calls
