@@ -21,7 +21,6 @@ FRAMEWORKS := .venv-frameworks/.installed
 STRANDS := .venv-frameworks/strands/.installed
 WHISPER := .venv-whisper/.whisper.cpp
 HYPERCORE := .venv-peers/hypercore/.installed
-RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 # Ample for a slow mirror. The client of Hugging Face overflows on a timeout above 24 days.
 export HF_HUB_ETAG_TIMEOUT := 3600
 # Updates the package lists, unless another target has done so within the last hour.
@@ -47,10 +46,15 @@ $(AGENTS): tests/locks/agents.lock $(JS_TEMPLATE)/package-lock.json
 	PATH="$(CURDIR)/.venv-agents/bin:$$PATH" npm --prefix .venv-agents/js install --no-save --silent --no-audit --no-fund
 	touch $@
 
-# Rust comes from Debian, because no package registry has a compiler with the wasm32 standard library.
+# Adds the WASI standard library to rustup's default toolchain, which must be 1.100 or later.
 rust:
-	@test -d /usr/lib/rustlib/wasm32-unknown-unknown/lib -a -x /usr/bin/wasm-ld || \
-	$(call from_debian,$(RUST_PACKAGES),Rust agents)
+	@test -d "$$(rustc --print target-libdir --target wasm32-wasip1 2>/dev/null)" || \
+	if command -v rustup >/dev/null; then \
+		rustup target add wasm32-wasip1; \
+	else \
+		echo "Rust agents need Rust 1.100 or later: install it from https://rustup.rs"; \
+		test -z "$$AKSHI_TOOLCHAINS"; \
+	fi
 
 # For the dashboard's browser tests.
 browser:

@@ -17,6 +17,7 @@ pub mod json;
 mod outside;
 
 pub use json::Json;
+#[allow(unused_imports)] // an agent uses only some capabilities
 pub use outside::{a2a, filesystem, http, mcp, spend, task};
 use std::fmt;
 

@@ -12,7 +12,7 @@ pub use played::*;
 macro_rules! agent {
     ($answer:path) => {
         #[cfg(target_arch = "wasm32")]
-        #[export_name = "run"]
+        #[unsafe(export_name = "run")]
         pub extern "C" fn akshi_run(at: *mut u8, length: usize) -> *const u32 {
             // Safety: the host has just written this text where `cabi_realloc` told it to.
             let task = unsafe { akshi::border::taken(at, length) };
@@ -36,7 +36,7 @@ macro_rules! border {
             #[cfg(target_arch = "wasm32")]
             {
                 #[link(wasm_import_module = $module)]
-                extern "C" {
+                unsafe extern "C" {
                     #[link_name = $function]
                     fn imported($(_: pointer!($text), _: length!($text),)*
                                 $($number: u32,)* area: *mut Area);
@@ -113,10 +113,12 @@ mod guest {
         pub unsafe fn answer(self) -> Answer<String> {
             let [head, middle, tail] = self.words;
             if self.is_fault == 0 {
-                return Ok(taken(head as *mut u8, middle));
+                // Safety: the host has written the result where `cabi_realloc` told it to.
+                return Ok(unsafe { taken(head as *mut u8, middle) });
             }
             let (code, _) = CODES[head & 0xff];
-            Err(Fault { code, why: taken(middle as *mut u8, tail) })
+            // Safety: the host has written the reason where `cabi_realloc` told it to.
+            Err(Fault { code, why: unsafe { taken(middle as *mut u8, tail) } })
         }
     }
 
@@ -126,25 +128,18 @@ mod guest {
         if length == 0 {
             return String::new();
         }
-        String::from_utf8_unchecked(Vec::from_raw_parts(at, length, length))
+        // Safety: the caller guarantees both the allocation and the encoding.
+        unsafe { String::from_utf8_unchecked(Vec::from_raw_parts(at, length, length)) }
     }
 
-    #[cfg(target_os = "wasi")]
-    extern "C" {
-        fn __wasm_call_ctors();
-    }
-
-    #[export_name = "cabi_realloc"]
+    #[unsafe(export_name = "cabi_realloc")]
     unsafe extern "C" fn room(old: *mut u8, old_length: usize, align: usize, length: usize) -> *mut u8 {
+        // Safety: the canonical ABI passes a valid alignment, and an `old` that came from here.
         let room = match (old_length, length) {
             (_, 0) => return align as *mut u8,
-            (0, _) => alloc(Layout::from_size_align_unchecked(length, align)),
-            _ => realloc(old, Layout::from_size_align_unchecked(old_length, align), length),
+            (0, _) => unsafe { alloc(Layout::from_size_align_unchecked(length, align)) },
+            _ => unsafe { realloc(old, Layout::from_size_align_unchecked(old_length, align), length) },
         };
-        #[cfg(target_os = "wasi")]
-        if align == usize::MAX {
-            __wasm_call_ctors(); // never: but a linker that sees this lets `main` begin only once
-        }
         if room.is_null() {
             std::process::abort();
         }
@@ -164,15 +159,18 @@ mod guest {
         // Safety: a guest has one thread, and one task at a time.
         unsafe {
             RETURNED = [is_err.into(), at as u32, length as u32];
-            std::ptr::addr_of!(RETURNED) as *const u32
+            (&raw const RETURNED).cast()
         }
     }
 
-    #[export_name = "cabi_post_run"]
+    #[unsafe(export_name = "cabi_post_run")]
     unsafe extern "C" fn over(area: *const u32) {
-        let (at, length) = (*area.add(1) as *mut u8, *area.add(2) as usize);
-        if length > 0 {
-            dealloc(at, Layout::from_size_align_unchecked(length, 1));
+        // Safety: `area` is what `returned` gave the host, so it describes a boxed slice of bytes.
+        unsafe {
+            let (at, length) = (*area.add(1) as *mut u8, *area.add(2) as usize);
+            if length > 0 {
+                dealloc(at, Layout::from_size_align_unchecked(length, 1));
+            }
         }
     }
 }

@@ -73,11 +73,11 @@ def test_javascript_sdk_passes_its_cases(tmp_path: Path) -> None:
 
 def test_rust_sdk_passes_its_cases(tmp_path: Path) -> None:
     try:
-        _, rustc, _ = build.rust()
+        rustc = build.RUSTC.find(tmp_path)
     except ToolMissing as why:
         missing(why)
     shutil.copyfile(CASES / "cases.rs", tmp_path / "cases.rs")
     for name in ("akshi.rs", "border.rs", "json.rs", "outside.rs"):
         shutil.copyfile(SDK / name, tmp_path / name)
-    passes(rustc, "--edition=2021", "--test", "-o", "cases", "cases.rs", directory=tmp_path)
+    passes(rustc, "--edition=2024", "--test", "-o", "cases", "cases.rs", directory=tmp_path)
     passes(str(tmp_path / "cases"), directory=tmp_path)

@@ -28,7 +28,7 @@ INSTALLS = {
     "python": "pip install componentize-py==",
     "js": "npm install componentize-qjs@",
     "c": "pip install ziglang==",
-    "rust": "apt install rustc cargo libstd-rust-dev-wasm32",
+    "rust": "https://rustup.rs",
 }
 
 
@@ -36,7 +36,6 @@ INSTALLS = {
 def bare(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Simulate a machine without any build tools."""
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(build, "_compiles_for", lambda *_: False)
 
 
 @pytest.mark.usefixtures("bare")
@@ -116,22 +115,22 @@ def test_project_tool_takes_precedence_over_path(
     assert wanted.find(tmp_path) == str(tmp_path / "node_modules" / ".bin" / "some-tool")
 
 
-def test_rustc_without_wasm_target_is_skipped(
+def test_rustc_without_wasi_target_suggests_adding_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for place in ("first", "second"):
-        for name in ("cargo", "rustc"):
-            tool(tmp_path / place / name, "")
-    monkeypatch.setenv("PATH", f"{tmp_path / 'first'}:{tmp_path / 'second'}")
-    monkeypatch.setattr(
-        build, "_compiles_for", lambda target, rustc: (target, "second" in rustc) == (OLD, True)
-    )
-    second = tmp_path / "second"
-    assert build.rust() == (str(second / "cargo"), str(second / "rustc"), OLD)
+    libraries = tmp_path / "lib"
+    libraries.mkdir()
+    tool(tmp_path / "cargo", "")
+    tool(tmp_path / "rustc", f"print({str(libraries)!r})")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(ToolMissing) as missing:
+        build.rust(tmp_path)
+    assert missing.value.hint == "rustup target add wasm32-wasip1"
+    (libraries / "libstd-0.rlib").touch()
+    assert build.rust(tmp_path) == (str(tmp_path / "cargo"), str(tmp_path / "rustc"))
 
 
 ROOT = Path(__file__).parents[3]
-OLD = "wasm32-wasi"
 
 
 @pytest.mark.parametrize("language", LANGUAGES)
@@ -234,5 +233,5 @@ def test_install_hints_match_pinned_tool_versions() -> None:
     template = ROOT / "sandbox" / "sdk" / "templates" / "js" / "package.json"
     [(name, version)] = json.loads(template.read_text())["devDependencies"].items()
     assert build.COMPONENTIZE_QJS.install == f"npm install {name}@{version}"
-    packages = build.RUST_PACKAGES.removeprefix("apt install ")
-    assert f"RUST_PACKAGES := {packages}\n" in (ROOT / "tests/tools.mk").read_text()
+    manifest = tomllib.loads((ROOT / "sandbox/sdk/templates/rust/Cargo.toml").read_text())
+    assert f"Rust {manifest['package']['rust-version']} or later" in build.CARGO.install

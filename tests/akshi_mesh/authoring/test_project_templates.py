@@ -34,7 +34,7 @@ NEEDS: dict[str, tuple[build.Tool, ...]] = {
     "python": (build.COMPONENTIZE_PY,),
     "js": (build.NODE, build.COMPONENTIZE_QJS),
     "c": (build.ZIG, build.WASM_TOOLS),
-    "rust": (build.Tool(("cargo",), build.RUST_PACKAGES), build.WASM_LD),
+    "rust": (build.CARGO, build.RUSTC),
 }
 TESTS = {
     "python": ("python", "-m", "unittest"),
@@ -71,7 +71,7 @@ def require(language: str) -> None:
         for tool in NEEDS[language]:
             tool.find(ROOT)
         if language == "rust":
-            build.rust()
+            build.rust(ROOT)
     except ToolMissing as missing:
         why = f"{missing}: {missing.hint}"
         if os.environ.get("AKSHI_TOOLCHAINS"):
@@ -94,14 +94,9 @@ def built(
 
 def own_test(language: str, directory: Path) -> subprocess.CompletedProcess[str]:
     """Run the agent's own test as its README describes."""
-    more = {}
-    if language == "rust":
-        cargo, rustc, _ = build.rust()
-        more = {"RUSTC": rustc, "PATH": f"{Path(cargo).parent}{os.pathsep}{os.environ['PATH']}"}
     return subprocess.run(
         TESTS[language],
         cwd=directory,
-        env=os.environ | more,
         capture_output=True,
         text=True,
         check=False,

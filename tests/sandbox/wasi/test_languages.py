@@ -29,6 +29,13 @@ export const run = agent((task) => {
   return `${task.text.toUpperCase()} ${Math.random()} ${Date.now()}`;
 });
 """
+RUST_WITH_SDK = """
+#[path = "sdk/akshi.rs"]
+mod akshi;
+fn main() {
+    println!("{}", akshi::journal::append("task", "tea").unwrap());
+}
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -48,15 +55,14 @@ def example(language: str) -> str:
     return found[1]
 
 
-def compile_program(language: str, folder: Path) -> bytes:
+def compile_program(language: str, text: str, folder: Path) -> bytes:
     source, program = folder / f"clerk.{language}", folder / "clerk.wasm"
-    source.write_text(example(language))
+    source.write_text(text)
     if language == "c":
         command = [build.ZIG.find(ROOT), "cc", "-target", "wasm32-wasi", "-Os"]
     else:
-        _, rustc, target = build.rust()
-        linker = build.WASM_LD.find(ROOT)
-        command = [rustc, "--target", target, f"-Clinker={linker}", "-Copt-level=s"]
+        _, rustc = build.rust(ROOT)
+        command = [rustc, "--edition=2024", "--target", build.RUST_TARGET, "-Copt-level=s"]
     done = subprocess.run(
         [*command, str(source), "-o", str(program)],
         capture_output=True,
@@ -80,12 +86,23 @@ def test_howto_example_compiles_and_runs_as_an_agent(
     engine: WasmEngine, language: str, tmp_path: Path
 ) -> None:
     try:
-        wasm = compile_program(language, tmp_path)
+        wasm = compile_program(language, example(language), tmp_path)
     except ToolMissing as missing:
         skip_or_fail(missing)
     node = Node()
     assert answer(engine, engine.compile(wasm), "to be\nor not", node) == "TO BE\nOR NOT"
     assert node.calls == [("task.log", "warning", "reading 12 bytes")]
+
+
+def test_rust_program_calls_the_host_through_the_sdk(engine: WasmEngine, tmp_path: Path) -> None:
+    project = build.begin("clerk", "rust", tmp_path / "clerk")
+    try:
+        wasm = compile_program("rust", RUST_WITH_SDK, project.directory)
+    except ToolMissing as missing:
+        skip_or_fail(missing)
+    node = Node({"journal.append": '{"id": "7"}'})
+    assert answer(engine, engine.compile(wasm), "", node) == "7"
+    assert node.calls == [("journal.append", "task", "tea")]
 
 
 def test_javascript_console_clock_and_random_use_host_calls(

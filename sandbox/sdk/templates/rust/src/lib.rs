@@ -3,7 +3,7 @@
 #[path = "../sdk/akshi.rs"]
 mod akshi;
 
-use akshi::{give_up, journal, Fault, Task};
+use akshi::{Fault, Task, give_up, journal};
 
 fn answer(task: &Task) -> Result<String, Fault> {
     let words = task.text.split_whitespace().count();
