@@ -120,7 +120,7 @@ test-libraries: $(DEV) $(FRAMEWORKS) $(STRANDS)
 	$(BIN)/python -m pytest --slow frameworks
 
 # Each coding agent downloads up to 400 MB, so CI runs only opencode, in test-stories.
-test-recipes: $(DEV) $(AGENTS) ripgrep
+test-recipes: $(DEV) nodejs ripgrep
 	$(BIN)/python -m pytest --slow recipes
 
 test-conformance: $(DEV) $(CLIENTS) ## run the client scenarios of MCP's conformance suite

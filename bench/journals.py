@@ -46,7 +46,7 @@ LISTEN: Final = "127.0.0.1:0"
 TIMEOUT_S: Final = 1_800.0
 POLL_S: Final = 0.2
 HYPERCORE: Final = ENVIRONMENTS / "hypercore"
-PEER: Final = (str(HYPERCORE / "node/bin/node"), str(ROOT / "bench/peers/hypercore/peer.js"))
+PEER: Final = ("node", str(ROOT / "bench/peers/hypercore/peer.js"))
 # For each key: the unit, the required ratio and the goal.
 TARGETS: Final = {
     "catch_up_vs_hypercore": ("µs", 0.2, 0.1),

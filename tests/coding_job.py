@@ -15,7 +15,7 @@ from pathlib import Path
 import trio
 
 from testnet.processes import COMMAND
-from tests import coding, forks
+from tests import coding, forks, nodejs
 from tests.howto.page import Page
 from tests.promises import world
 from tests.promises.world import ROOT
@@ -23,7 +23,6 @@ from tests.sandbox.runtimes.package_index import package_index
 from tests.testnet.pair import reserved_port
 
 PAGE = Page.read(ROOT / "docs/howto/coding-agent.md")
-NODE_BIN = ROOT / ".venv-agents/bin"
 # The recipe is installed from the machine's registry. The agent's own index is on loopback.
 NPM = """#!/bin/sh
 [ "$1" = install ] && export NPM_CONFIG_PREFER_OFFLINE=true && {restore}
@@ -185,9 +184,9 @@ class Machine:
         restore = (
             f"export NPM_CONFIG_REGISTRY={registry}" if registry else "unset NPM_CONFIG_REGISTRY"
         )
-        (home / "bin/npm").write_text(NPM.format(npm=NODE_BIN / "npm", restore=restore))
+        (home / "bin/npm").write_text(NPM.format(npm=nodejs.NPM, restore=restore))
         (home / "bin/npm").chmod(0o755)
-        path = (home / "bin", ROOT / ".venv/bin", NODE_BIN, os.environ["PATH"])
+        path = (home / "bin", ROOT / ".venv/bin", os.environ["PATH"])
         inherited = {
             key: value for key, value in os.environ.items() if not re.match("PIP_|UV_|XDG_R", key)
         }

@@ -27,7 +27,7 @@ export HF_HUB_ETAG_TIMEOUT := 3600
 APT_UPDATE := { find build/.apt-updated -mmin -60 2>/dev/null | grep -q . || \
 	{ apt-get update -qq && mkdir -p build && touch build/.apt-updated; }; }
 
-.PHONY: tools agents rust java browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy dovecot nftables tesseract ripgrep searx model
+.PHONY: tools agents rust nodejs java browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy dovecot nftables tesseract ripgrep searx model
 
 ##@ Test tools
 
@@ -38,12 +38,12 @@ tools: ## install the compilers, browser, servers and model that the tests use
 agents: $(AGENTS) rust ## rebuild the example agents, and check that they are unchanged
 	.venv-agents/bin/python -m examples.build --check
 
-$(AGENTS): tests/locks/agents.lock $(JS_TEMPLATE)/package-lock.json
+$(AGENTS): tests/locks/agents.lock $(JS_TEMPLATE)/package-lock.json | nodejs
 	$(PYTHON) -m venv .venv-agents
 	.venv-agents/bin/python -m pip install -q --disable-pip-version-check --no-deps --require-hashes -r tests/locks/agents.lock
 	mkdir -p .venv-agents/js
 	cp $(JS_TEMPLATE)/package.json $(JS_TEMPLATE)/package-lock.json .venv-agents/js/
-	PATH="$(CURDIR)/.venv-agents/bin:$$PATH" npm --prefix .venv-agents/js install --no-save --silent --no-audit --no-fund
+	npm --prefix .venv-agents/js ci --silent --no-audit --no-fund
 	touch $@
 
 # Adds the WASI standard library to rustup's default toolchain, which must be 1.100 or later.
@@ -56,6 +56,10 @@ rust:
 		test -z "$$AKSHI_TOOLCHAINS"; \
 	fi
 
+nodejs:
+	@node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)' 2>/dev/null || \
+	{ echo "the tests need Node.js 26 or later: install it from https://nodejs.org"; exit 1; }
+
 # For the dashboard's browser tests.
 browser:
 	@command -v chromium-headless-shell >/dev/null || $(call from_debian,chromium-headless-shell fonts-liberation,dashboard tests)
@@ -63,16 +67,16 @@ browser:
 # For MCP's conformance suite, and the tests with the A2A JavaScript SDK.
 clients: $(CLIENTS)
 
-$(CLIENTS): $(AGENTS) $(wildcard $(CLIENTS_JS)/*)
+$(CLIENTS): $(wildcard $(CLIENTS_JS)/*) | nodejs
 	mkdir -p .venv-agents/clients
 	cp $(CLIENTS_JS)/* .venv-agents/clients/
-	PATH="$(CURDIR)/.venv-agents/bin:$$PATH" npm --prefix .venv-agents/clients ci --silent --no-audit --no-fund
+	npm --prefix .venv-agents/clients ci --silent --no-audit --no-fund
 	touch $@
 
 # For the tests with the official filesystem, memory and git MCP servers.
 mcp-servers: $(MCP_SERVERS)
 
-$(MCP_SERVERS): $(AGENTS) tests/akshi_mesh/features/mcp/official.py | $(DEV)
+$(MCP_SERVERS): tests/akshi_mesh/features/mcp/official.py | $(DEV) nodejs
 	$(BIN)/python -m tests.akshi_mesh.features.mcp.official
 	touch $@
 
@@ -235,15 +239,14 @@ $(WHISPER): | $(DEV)
 	$(BIN)/python -m tests.whisper_model $(@D)/tiny $(@D)/ggml-tiny.bin
 	touch $@
 
-# The baseline for journals in `python -m bench --peers`. Hypercore needs Node.js 22.
+# The baseline for journals in `python -m bench --peers`.
 .PHONY: hypercore
 hypercore: $(HYPERCORE)
 
-$(HYPERCORE): bench/peers/hypercore/package-lock.json
-	rm -rf $(@D)
-	micromamba create -y -q -p $(CURDIR)/$(@D)/node -c conda-forge nodejs=22
+$(HYPERCORE): bench/peers/hypercore/package-lock.json | nodejs
+	rm -rf $(@D) && mkdir -p $(@D)
 	cp bench/peers/hypercore/package.json $< $(@D)
-	cd $(@D) && PATH="$$PWD/node/bin:$$PATH" npm ci --silent --no-audit --no-fund --ignore-scripts
+	cd $(@D) && npm ci --silent --no-audit --no-fund --ignore-scripts
 	touch $@
 
 .PHONY: tool-chains
@@ -262,10 +265,10 @@ $(TLC): tests/verify/requirements.lock | $(DEV)
 	$(BIN)/python -m pip install -q --disable-pip-version-check --no-deps --no-compile --require-hashes --upgrade --target $(@D) -r $<
 	touch $@
 
-$(VERIFY_JS): docs/spec/js/package-lock.json $(AGENTS)
+$(VERIFY_JS): docs/spec/js/package-lock.json | nodejs
 	mkdir -p $(@D)
 	cp docs/spec/js/package.json $< $(@D)
-	cd $(@D) && PATH="$(CURDIR)/.venv-agents/bin:$$PATH" npm ci --silent --no-audit --no-fund --ignore-scripts
+	cd $(@D) && npm ci --silent --no-audit --no-fund --ignore-scripts
 	touch $@
 
 $(FRAMEWORKS): tests/locks/frameworks.lock | $(DEV)

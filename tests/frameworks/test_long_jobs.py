@@ -1,6 +1,5 @@
 """Each recipe adapts to its model: it summarizes in time, sends images, and fails over budget."""
 
-import os
 import struct
 import zlib
 from contextlib import contextmanager
@@ -10,7 +9,6 @@ import pytest
 
 from akshi_mesh.features.agents import recipes
 from tests import coding
-from tests.coding_job import NODE_BIN
 from tests.frameworks.small_context import DONE, NAME, LongJob, serving
 from tests.promises import world
 
@@ -33,7 +31,6 @@ def server(request):
         at.chmod(0o755)
         patch.chdir(at)
         patch.setenv("XDG_DATA_HOME", str(at / "data"))
-        patch.setenv("PATH", f"{NODE_BIN}{os.pathsep}{os.environ['PATH']}")
         patch.setenv("NPM_CONFIG_PREFER_OFFLINE", "true")
         coding.repository(at / "shop")
         (at / "shot.png").write_bytes(screenshot())

@@ -13,7 +13,8 @@ from akshi_mesh.presentation.delegated import checkout_commands
 from akshi_mesh.presentation.diff import is_patch
 from tests import coding, coding_job
 from tests.akshi_mesh.features.forward.world import ECHO_SERVER, assert_echoes, forwarding
-from tests.coding_job import NODE_BIN, Machine, index_in_thread, returning, shell
+from tests.coding_job import Machine, index_in_thread, returning, shell
+from tests.nodejs import needs_nodejs
 from tests.obedient_model import call, obedient_model
 from tests.promises import world
 from tests.promises.world import WAIT_S
@@ -63,7 +64,7 @@ def second_job_with_a_crash(devices, coder_model):
     return task_id
 
 
-@pytest.mark.skipif(not (NODE_BIN / "npm").exists(), reason="needs npm: make agents")
+@needs_nodejs
 def test_two_jobs_give_one_branch_with_two_commits(monkeypatch):
     for job, lines in JOBS.items():
         monkeypatch.setitem(

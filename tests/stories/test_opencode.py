@@ -11,7 +11,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.akshi_mesh.gateways.dashboard.browser import chromium  # noqa: F401 - a fixture
-from tests.coding_job import HOOK, MESSAGES, NODE_BIN, SUMS, job
+from tests.coding_job import HOOK, MESSAGES, SUMS, job
+from tests.nodejs import needs_nodejs
 from tests.promises.world import WAIT_S, wait_until
 from tests.stories.phone import (
     HOST,
@@ -72,7 +73,7 @@ def arrived(work, turn, page):
     assert commit.partition(b"\n\n")[2] == MESSAGES[turn].encode()
 
 
-@pytest.mark.skipif(not (NODE_BIN / "npm").exists(), reason="needs npm: make agents")
+@needs_nodejs
 def test_opencode_job_continues_after_crash_and_from_phone(ports, new_phone, tmp_path):
     pages, proxy, push = ports
     with (

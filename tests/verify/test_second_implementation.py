@@ -77,7 +77,7 @@ def folder(tmp_path_factory):
 @pytest.fixture(scope="module")
 def js(folder):
     """Call the verifier, passing bytes as files. It returns a dict, or the reason for refusal."""
-    command = (TOOLS / "bin/node", "--input-type=module", "-e", DRIVER)
+    command = ("node", "--input-type=module", "-e", DRIVER)
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
     with subprocess.Popen(command, cwd=folder, **pipes) as node:
 
@@ -350,6 +350,6 @@ def test_js_verifier_exits_with_0_or_5(folder, signed):
     result = signed.evidence("result")
     for data, code, said in ((result, 0, '"result"'), (one_bit_off(result), 5, "NOT VERIFIED")):
         (folder / "result.cbor").write_bytes(data)
-        command = (TOOLS / "bin/node", "verify.js", "envelope", "result.cbor")
+        command = ("node", "verify.js", "envelope", "result.cbor")
         ran = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
         assert (ran.returncode, said in ran.stdout + ran.stderr) == (code, True)

@@ -228,10 +228,12 @@ def test_open_project_rejects_directory_without_manifest(tmp_path: Path) -> None
 
 def test_install_hints_match_pinned_tool_versions() -> None:
     pinned = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]["agents"]
-    chain = (build.COMPONENTIZE_PY, build.ZIG, build.WASM_TOOLS, build.NODE)
+    chain = (build.COMPONENTIZE_PY, build.ZIG, build.WASM_TOOLS)
     assert {tool.install for tool in chain} == {f"pip install {line}" for line in pinned}
     template = ROOT / "sandbox" / "sdk" / "templates" / "js" / "package.json"
-    [(name, version)] = json.loads(template.read_text())["devDependencies"].items()
+    package = json.loads(template.read_text())
+    assert f"Node.js {package['engines']['node'].removeprefix('>=')} or later" in build.NODE.install
+    [(name, version)] = package["devDependencies"].items()
     assert build.COMPONENTIZE_QJS.install == f"npm install {name}@{version}"
     manifest = tomllib.loads((ROOT / "sandbox/sdk/templates/rust/Cargo.toml").read_text())
     assert f"Rust {manifest['package']['rust-version']} or later" in build.CARGO.install

@@ -5,7 +5,6 @@ from pathlib import Path
 from typing import Final
 
 _TOOLS: Final = Path(__file__).parents[3] / ".venv-agents"
-NODE: Final = _TOOLS / "bin" / "node"
 FOLDER: Final = _TOOLS / "clients"
 MCP_SUITE: Final = FOLDER / "node_modules/@modelcontextprotocol/conformance/dist/index.js"
 # In CI, a test whose tools are missing fails instead of being skipped.

@@ -260,7 +260,7 @@ def test_python_a2a_client_receives_megabyte_of_text(mesh, binding, streaming):
 def test_javascript_a2a_client_calls_typed_agent_and_receives_megabyte(mesh):
     calls = json.dumps([[mesh.sales, QUERY], [mesh.plain, "text 1000000"]])
     printed = subprocess.check_output(
-        [stock.NODE, "--input-type=module", "-", mesh.token, calls],
+        ["node", "--input-type=module", "-", mesh.token, calls],
         input=(Path(stock.__file__).parent / "js" / "call.mjs").read_bytes(),
         cwd=stock.FOLDER,
         timeout=2 * world.WAIT_S,

@@ -95,7 +95,7 @@ if stock.IS_THERE:
     async def test_conformance_scenario_passes(
         revision: str, scenario: str, tmp_path: Path
     ) -> None:
-        suite = [str(stock.NODE), str(stock.MCP_SUITE), "server", "--spec-version", revision]
+        suite = ["node", str(stock.MCP_SUITE), "server", "--spec-version", revision]
         with patch.dict(mcp.TOOLS, TOOLS):
             async with served() as url:
                 asked = ["--url", url, "--scenario", scenario, "-o", str(tmp_path)]

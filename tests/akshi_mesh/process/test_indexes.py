@@ -1,7 +1,6 @@
 """Discovery of the package indexes and download hosts that the owner's installers use."""
 
 import os
-import shutil
 import socket
 import sys
 from pathlib import Path
@@ -11,12 +10,11 @@ import trio
 
 from akshi_mesh.process import indexes, installer_settings
 from akshi_mesh.process.indexes import find_indexes
+from tests import nodejs
 from tests.akshi_mesh.http.world import answer
 from tests.sandbox.runtimes.package_index import package_index
 
 pytestmark = pytest.mark.slow("processes")
-
-AGENTS = Path(__file__).parents[3] / ".venv-agents" / "bin"
 
 
 @pytest.fixture(autouse=True)
@@ -32,9 +30,14 @@ def no_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("UV_NO_CONFIG", "1")
 
 
-@pytest.mark.skipif(not shutil.which("npm", path=AGENTS), reason="no Node.js: make agents")
-async def test_indexes_and_download_hosts_are_found_without_credentials(monkeypatch) -> None:
-    monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{AGENTS}")
+@nodejs.needs_nodejs
+async def test_indexes_and_download_hosts_are_found_without_credentials(
+    monkeypatch, tmp_path
+) -> None:
+    # The directory of Node.js may also contain other installers, whose indexes would be probed.
+    (tmp_path / "node").symlink_to(nodejs.NODE)
+    (tmp_path / "npm").symlink_to(nodejs.NPM)
+    monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}:{tmp_path}")
     async with package_index() as index:
         with_login = index.url.replace("://", "://owner:hunter2@")
         monkeypatch.setenv("PIP_INDEX_URL", f"{with_login}/simple")

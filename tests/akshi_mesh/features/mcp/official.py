@@ -22,7 +22,6 @@ ENVIRONMENT = {
     "npm_config_cache": str(CACHES / "npm"),
     "UV_CACHE_DIR": str(CACHES / "uv"),
     "UV_CONSTRAINT": str(Path(__file__).with_name("constraints.txt")),
-    "PATH": f"{os.environ['PATH']}:{ROOT / '.venv-agents/bin'}",
 }
 needs_servers = pytest.mark.skipif(
     not (CACHES / ".installed").exists(), reason="the official MCP servers need: make mcp-servers"

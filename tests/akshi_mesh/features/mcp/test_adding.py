@@ -24,6 +24,7 @@ from akshi_mesh.program.main import main
 from sandbox.runtimes.native.program import probe
 from tests.akshi_mesh.features.mcp.remote_server import TOKEN, Remote
 from tests.akshi_mesh.features.mcp.world import SERVER
+from tests.nodejs import needs_nodejs
 from tests.promises import world
 
 pytestmark = [
@@ -153,7 +154,7 @@ def packed(path, files):
     return str(path)
 
 
-@pytest.mark.skipif(shutil.which("npm") is None, reason="no npm: make agents")
+@needs_nodejs
 def test_npm_install_scripts_do_not_run_and_real_error_is_shown(node, tmp_path, monkeypatch):
     monkeypatch.setenv("npm_config_offline", "true")
     monkeypatch.setenv("NPM_CONFIG_IGNORE_SCRIPTS", "false")

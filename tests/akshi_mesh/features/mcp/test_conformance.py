@@ -113,7 +113,7 @@ async def test_required_conformance_scenarios_pass(revision: str, tmp_path: Path
         command = f"{sys.executable} -I -S {relay} {listener.socket.getsockname()[1]}"
         asked = ["--requirements", revision, "--command", command, "--timeout", "300000"]
         await trio.run_process(
-            [str(stock.NODE), str(stock.MCP_SUITE), "client", *asked, "-o", str(results)],
+            ["node", str(stock.MCP_SUITE), "client", *asked, "-o", str(results)],
             check=False,
             capture_stdout=True,
             capture_stderr=True,

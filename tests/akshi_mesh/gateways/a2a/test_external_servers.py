@@ -31,7 +31,7 @@ COMPLETED = "TASK_STATE_COMPLETED"
 
 @contextmanager
 def javascript_server() -> Iterator[str]:
-    command = [str(stock.NODE), str(stock.FOLDER / "server.mjs")]
+    command = ["node", str(stock.FOLDER / "server.mjs")]
     # `node` is a wrapper script, so start a new session to end it together with the program.
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, text=True, start_new_session=True

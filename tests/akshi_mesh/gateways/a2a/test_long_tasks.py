@@ -108,7 +108,7 @@ if stock.IS_THERE:
 
     def test_javascript_client_resubscribes_cancels_and_sends_file(gateway: Gateway) -> None:
         done = subprocess.run(
-            [stock.NODE, "--input-type=module", "-", gateway.url, gateway.editor, gateway.receiver],
+            ["node", "--input-type=module", "-", gateway.url, gateway.editor, gateway.receiver],
             input=(Path(stock.__file__).parent / "js" / "client.mjs").read_text(),
             cwd=stock.FOLDER,
             check=False,
