@@ -43,7 +43,13 @@ _ENVIRONMENT: Final = {
     **dict.fromkeys(("GIT_AUTHOR_NAME", "GIT_COMMITTER_NAME"), "agent"),
     **dict.fromkeys(("GIT_AUTHOR_EMAIL", "GIT_COMMITTER_EMAIL"), "agent@akshi.internal"),
 }
-_CERTIFICATE_VARIABLES: Final = ("GIT_SSL_CAINFO", "PIP_CERT", "CARGO_HTTP_CAINFO")
+# Each overrides the CA bundle that a system-wide configuration file of its tool may name.
+_CERTIFICATE_VARIABLES: Final = (
+    "GIT_SSL_CAINFO",
+    "PIP_CERT",
+    "CARGO_HTTP_CAINFO",
+    "NPM_CONFIG_CAFILE",
+)
 _OF_THE_JAIL: Final = ("/proc", "/sys", "/dev", "/run", PROJECT, HOME)
 # Path suffixes of common credential stores.
 _KEYS: Final = re.compile(

@@ -80,6 +80,7 @@ async def test_pip_uv_and_npm_install_over_https(nursery, folder, tmp_path, monk
             {UV} pip install -q --python python3 --target by-uv -i {index.url}/simple big
             for by in by-pip by-uv; do (cd $by; python3 -c 'import big; print(big.SAYS)'); done
             export PATH={nodejs.NODE.parent}:$PATH NPM_CONFIG_REGISTRY={index.url}/npm/
+            echo cafile=/etc/ssl/certs/ca-certificates.crt > ~/.npmrc
             node {nodejs.NPM} install --silent @shop/big
             node -p 'require("@shop/big")'
         """
