@@ -104,7 +104,8 @@ class McpServerSpec:
     #: The timeout per call, up to {TIMEOUT_S_MAX}, after which the server is stopped. Progress
     #: notifications reset only the default.
     timeout_s: float = 30.0
-    #: The private memory per process, {SERVER_MEMORY_MB_MIN} to {SERVER_MEMORY_MB_MAX}.
+    #: The private memory per process, {SERVER_MEMORY_MB_MIN} to {SERVER_MEMORY_MB_MAX}. Node.js
+    #: gets 512 MiB more, which it reserves for compiled code.
     memory_mb: int = 512
     #: The most processes and threads, up to {PROCESSES_MAX}.
     processes: int = 64

@@ -345,9 +345,10 @@ def _limit(policy: JailPolicy, level: Level) -> None:
     # With namespaces, the kernel counts the processes of each program separately.
     if level != "full":
         processes += _threads_of(os.getuid())
+    data_bytes = _RESERVED_BYTES_MAX if policy.workspace else policy.memory_bytes + policy.jit_bytes
     for kind, limit in (
         (resource.RLIMIT_CORE, 0),
-        (resource.RLIMIT_DATA, _RESERVED_BYTES_MAX if policy.workspace else policy.memory_bytes),
+        (resource.RLIMIT_DATA, data_bytes),
         (resource.RLIMIT_FSIZE, policy.file_bytes),
         (resource.RLIMIT_NOFILE, policy.descriptors),
         (resource.RLIMIT_NPROC, processes),

@@ -59,6 +59,8 @@ class JailPolicy(NamedTuple):
         scratch_bytes: The size of each private tmpfs. It does not count toward `memory_bytes`.
         blanks: Files in `mounts` that appear empty, by their paths in the jail.
         has_local_zone: If false, the jail lacks the machine's time zone.
+        jit_bytes: What each process may map beyond `memory_bytes`, for a JIT compiler that reserves
+            its code range as writable memory. The limit on an agent's process tree is unchanged.
     """
 
     argv: tuple[str, ...]
@@ -93,6 +95,7 @@ class JailPolicy(NamedTuple):
     blanks: tuple[str, ...] = ()
     scratch_bytes: int = SCRATCH_BYTES
     has_local_zone: bool = True
+    jit_bytes: int = 0
 
     def to_json(self) -> bytes:
         return json.dumps(self._asdict()).encode()

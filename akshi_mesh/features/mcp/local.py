@@ -17,7 +17,7 @@ from sandbox.errors import PortRefused
 from sandbox.jail.policy import JailPolicy
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
-from sandbox.runtimes.native.program import files_of
+from sandbox.runtimes.native.program import files_of, jit_bytes_of
 
 _BY_NAME: Final = re.compile(rb"#!\s*/usr/bin/env\s+(?:-S\s+)?([A-Za-z0-9_][\w.+-]*)")
 # In order of preference: a Node or Python exception, then any line that mentions a failure.
@@ -76,6 +76,7 @@ def policy_of(
         trusted=tuple(trusted),
         network=spec.network,
         memory_bytes=spec.memory_mb << 20,
+        jit_bytes=jit_bytes_of(interpreter or program),
         processes=spec.processes,
     )
 

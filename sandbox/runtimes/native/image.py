@@ -16,7 +16,7 @@ from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
 from sandbox.runtimes.native.microvm import Microvm
-from sandbox.runtimes.native.program import files_of, thread_counts
+from sandbox.runtimes.native.program import files_of, jit_bytes_of, thread_counts
 from sandbox.runtimes.native.tool_settings import tool_settings
 
 if TYPE_CHECKING:
@@ -136,6 +136,7 @@ class NativeImage:
             run=(*files_of(self.argv[0]), folder),
             hidden=hidden,
             memory_bytes=memory_bytes,
+            jit_bytes=jit_bytes_of(self.argv[0]),
             scratch_bytes=self.scratch_bytes,
             file_bytes=self.scratch_bytes,
             files=tuple(files.items()),

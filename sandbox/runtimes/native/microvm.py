@@ -93,6 +93,7 @@ class Microvm:
             read=(*program.read, *image, str(_LAUNCHER.parent.parent)),
             files=(*shared, *files.items()),
             memory_bytes=(memory_mb + QEMU_MB) << 20,
+            jit_bytes=0,
             scratch_bytes=SCRATCH_BYTES,
             file_bytes=SCRATCH_BYTES,
             processes=_QEMU_THREADS_MAX,

@@ -46,6 +46,7 @@ _PROGRAMS_MAX: Final = 8  # typically three: a script, its venv's Python, and th
 _THREAD_VARIABLES: Final = ("OMP_NUM_THREADS", "RAYON_NUM_THREADS", "POLARS_MAX_THREADS")
 _MEMORY_BYTES_PER_THREAD: Final = 256 << 20  # NumPy and SciPy each reserve 40 MiB of it
 _POOL_THREADS_MAX: Final = 8  # several pools must fit into a jail's 64 threads
+_V8_CODE_RANGE_BYTES: Final = 512 << 20  # measured with Node.js 26 on x86-64
 
 
 @dataclass(frozen=True, slots=True)
@@ -318,6 +319,20 @@ def thread_counts(memory_bytes: int, workers: int = 1) -> dict[str, str]:
     cpus = machine_cpus.usable()
     threads = min(cpus // workers, memory_bytes // _MEMORY_BYTES_PER_THREAD, _POOL_THREADS_MAX)
     return dict.fromkeys(_THREAD_VARIABLES, str(max(threads, 1)))
+
+
+def jit_bytes_of(program: str) -> int:
+    """Return the `JailPolicy.jit_bytes` that `program` needs in order to start.
+
+    Node.js maps its whole code range as writable, which counts toward RLIMIT_DATA although few of
+    the pages are ever used. No option of Node.js makes that range smaller.
+    """
+    words = [program]
+    start = _start_of(Path(program), _SHEBANG_BYTES_MAX)
+    if start.startswith(b"#!"):
+        words += start[2:].split(b"\n", 1)[0].decode(errors="replace").split()
+    is_nodejs = any(Path(word).name in {"node", "nodejs"} for word in words)
+    return _V8_CODE_RANGE_BYTES if is_nodejs else 0
 
 
 def files_of(program: str) -> tuple[str, ...]:

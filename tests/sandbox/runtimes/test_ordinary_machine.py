@@ -109,7 +109,24 @@ async def test_media_types_are_those_of_the_host(host, folder):
     assert await inside(host, folder, code) == await outside(folder)
 
 
-@pytest.mark.skipif(not shutil.which("node", path="/usr/bin"), reason="no Node.js")
+needs_system_nodejs = pytest.mark.skipif(
+    not shutil.which("node", path="/usr/local/bin:/usr/bin"), reason="no Node.js"
+)
+
+
+@needs_system_nodejs
+async def test_node_js_starts_with_less_memory_than_it_reserves_for_code(host, folder):
+    command = ("node", "-p", "6 * 7")
+    assert await inside(host, folder, "", command=command, memory_mb=256) == "42"
+
+
+@needs_system_nodejs
+async def test_node_js_cannot_use_its_code_reservation_for_data(host, folder):
+    command = ("node", "-p", "try { Buffer.alloc(400 << 20, 1).length } catch (e) { e.name }")
+    assert await inside(host, folder, "", command=command, memory_mb=256) == "RangeError"
+
+
+@needs_system_nodejs
 async def test_node_js_may_fill_the_agents_memory_with_its_heap(host, folder):
     """Node.js would otherwise take half of the memory that the machine's files report."""
     script = "console.log(v8.getHeapStatistics().heap_size_limit >= 600 << 20, process.title)"

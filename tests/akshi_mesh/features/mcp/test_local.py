@@ -36,6 +36,12 @@ def test_nodejs_script_policy_includes_modules_and_nvm_binary(tmp_path):
     assert {str(modules), str(nvm / "node")} <= set(policy.run)
     assert str(modules.parent) not in policy.run
     assert dict(policy.env)["PATH"].startswith(str(nvm))
+    assert policy.jit_bytes == 512 << 20
+
+
+def test_other_programs_get_no_memory_for_a_jit_compiler():
+    policy = policy_of(McpServerSpec("a", ("/bin/true",)), hidden=(), trusted=(), environ={})
+    assert policy.jit_bytes == 0
 
 
 @pytest.mark.parametrize(
