@@ -118,7 +118,7 @@ def build(recipe: Recipe, work: Path) -> bytes:
         _run(
             work,
             *(sys.executable, "-m", "ziglang", "cc", main, "-o", "component.wasm"),
-            *("-std=gnu11", "-Oz", "-s", *freestanding),
+            *("-std=gnu23", "-Oz", "-s", *freestanding),
         )
         if WASI_WIT in recipe.sources:
             (work / "wit").write_text(FETCHER + (work / WASI_WIT).read_text())

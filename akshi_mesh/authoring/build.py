@@ -354,7 +354,7 @@ def _c(project: Project, work: Path) -> None:
             *("-O", "ReleaseSmall", "-fstrip", "-fno-entry", "-fsingle-threaded"),
             # Put a small stack first in memory, so that an overflow hits address 0 and traps.
             *("--stack", "131072", "-I", "sdk"),
-            *("-cflags", "-std=c11", "-Wall", "-Wextra", "-fno-builtin", "--"),
+            *("-cflags", "-std=c23", "-Wall", "-Wextra", "-fno-builtin", "--"),
             *(*sources, "--cache-dir", "../cache"),
             f"-femit-bin={_CORE}",
         ),

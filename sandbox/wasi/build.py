@@ -99,7 +99,7 @@ def build(part: str, work: Path) -> bytes:
     _run(
         work,
         *(sys.executable, "-m", "ziglang", "cc", *sources, "-o", "core.wasm"),
-        *(f'-DV="{version}"', "-I.", "-Isandbox/sdk", "-std=gnu11", "-fno-builtin", "-Oz", "-s"),
+        *(f'-DV="{version}"', "-I.", "-Isandbox/sdk", "-std=gnu23", "-fno-builtin", "-Oz", "-s"),
         *("-target", "wasm32-freestanding", "-nostdlib", "-Wl,--no-entry"),
         "-Wl,-z,stack-size=8192",  # first in memory: an overflow hits address 0 and traps
     )

@@ -224,7 +224,7 @@ def c_source(which):
         else:
             checks.append((name, number, f"__NR_{name}"))
     assert len(checks) > 350, "the tables of the product were not found"
-    lines += [f'_Static_assert({value}UL == ({c}), "{label}");' for label, value, c in checks]
+    lines += [f'static_assert({value}UL == ({c}), "{label}");' for label, value, c in checks]
     return "\n".join([*lines, ""])
 
 
@@ -233,7 +233,7 @@ def c_source(which):
 def test_constants_and_layouts_match_the_c_headers(machine, tmp_path):
     (tmp_path / "values.c").write_text(c_source(MACHINES.index(machine)))
     zig = (PYTHON_WITH_ZIG, "-m", "ziglang", "cc", "-target", f"{machine}-linux-gnu.2.41")
-    argv = (*zig, "-w", "-ferror-limit=0", "-c", "values.c")
+    argv = (*zig, "-std=c23", "-w", "-ferror-limit=0", "-c", "values.c")
     done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
 

@@ -48,7 +48,7 @@ def test_c_sdk_passes_its_cases(tmp_path: Path) -> None:
         zig = build.ZIG.find(tmp_path)
     except ToolMissing as why:
         missing(why)
-    checks: Sequence[str] = ("-std=c11", "-Wall", "-Wextra", "-Werror", "-fsanitize=undefined")
+    checks: Sequence[str] = ("-std=c23", "-Wall", "-Wextra", "-Werror", "-fsanitize=undefined")
     sources = [str(CASES / "cases.c"), *map(str, sorted(SDK.glob("akshi*.c")))]
     passes(zig, "cc", *checks, f"-I{SDK}", "-o", "cases", *sources, directory=tmp_path)
     passes(str(tmp_path / "cases"), directory=tmp_path)

@@ -52,6 +52,6 @@ async def test_numpy_runs_on_128_cpus(nursery, folder, monkeypatch, settings, th
 
 def build_many_cpus(folder):
     library = str(folder / "cpus.so")
-    command = ["cc", "-shared", "-fPIC", "-o", library, "-xc", "-"]
+    command = ["cc", "-std=c23", "-shared", "-fPIC", "-o", library, "-xc", "-"]
     subprocess.run(command, input=MANY_CPUS, text=True, check=True)
     return library

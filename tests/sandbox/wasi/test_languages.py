@@ -59,7 +59,7 @@ def compile_program(language: str, text: str, folder: Path) -> bytes:
     source, program = folder / f"clerk.{language}", folder / "clerk.wasm"
     source.write_text(text)
     if language == "c":
-        command = [build.ZIG.find(ROOT), "cc", "-target", "wasm32-wasi", "-Os"]
+        command = [build.ZIG.find(ROOT), "cc", "-std=c23", "-target", "wasm32-wasi", "-Os"]
     else:
         _, rustc = build.rust(ROOT)
         command = [rustc, "--edition=2024", "--target", build.RUST_TARGET, "-Copt-level=s"]

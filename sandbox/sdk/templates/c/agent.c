@@ -14,7 +14,7 @@ static size_t words_of(akshi_text text) {
 }
 
 bool akshi_run(const akshi_task *task, akshi_text *answer) {
-    akshi_out out = {0};
+    akshi_out out = {};
     akshi_text entry;
     size_t words = words_of(task->text);
     if (!words) return akshi_give_up(AKSHI("the message has no words"));
