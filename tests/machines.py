@@ -23,13 +23,13 @@ _NUMBERS = {  # on x86_64, on aarch64
     "seccomp": (317, 277),
     "landlock_create_ruleset": (444, 444),
 }
-# Under root, the jail is probed as an ordinary user, with a world-executable Python.
+# Under root, the jail is probed as an ordinary user.
 ORDINARY = """
 import os
 from sandbox.runtimes.native import program
 if os.geteuid() == 0:
     who = "/usr/bin/setpriv", "--reuid=23456", "--regid=23456", "--clear-groups"
-    program.probe.__defaults__ = ((*who, "/usr/bin/python3", *program.COMMAND[1:]),)
+    program.probe.__defaults__ = ((*who, os.path.realpath(program.COMMAND[0]), *program.COMMAND[1:]),)
     os.geteuid = lambda: 23_456
 """
 MACOS = Path(__file__).with_name("macos.py").read_text(encoding="utf-8")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.attacks.jail_helpers import SYSTEM_PYTHON
+from tests.attacks.jail_helpers import BASE_PYTHON
 from tests.installs import UV
 
 pytestmark = pytest.mark.slow("libraries")
@@ -30,7 +30,7 @@ def node(user):
 
 @pytest.mark.parametrize("work", ["sklearn", "failing_job", "duckdb"])
 def test_result_is_that_of_uv_run(user, node, work):
-    uv_run = f"TMPDIR=$HOME ./uv run -q -p {SYSTEM_PYTHON} --with-requirements requirements.txt"
+    uv_run = f"TMPDIR=$HOME ./uv run -q -p {BASE_PYTHON} --with-requirements requirements.txt"
     script = f"import json, ordinary; print(json.dumps(ordinary.with_{work}()))"
     expected = json.loads(user.run(f"{uv_run} python -c '{script}'", FOLDER))
     assert all(expected)

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests import installs
-from tests.attacks.jail_helpers import IS_ROOT, ORDINARY, SYSTEM_PYTHON
+from tests.attacks.jail_helpers import BASE_PYTHON, IS_ROOT, ORDINARY
 
 IDENTITY = {"user": ORDINARY, "group": ORDINARY, "extra_groups": []} if IS_ROOT else {}
 
@@ -62,7 +62,7 @@ class UserWithNode(User):
     def __init__(self, folder):
         super().__init__(folder)
         self._wheel = installs.build_wheel(installs.ROOT, folder / "wheel")
-        self.installed = self.install("installed", SYSTEM_PYTHON)
+        self.installed = self.install("installed", BASE_PYTHON)
         self.environment["PATH"] = f"{self.installed}/bin:/usr/bin:/bin"
 
     def install(self, name, python):

@@ -91,7 +91,7 @@ def server(request: pytest.FixtureRequest):
                 "--clear-groups",
                 "--pdeathsig=TERM",
             )
-            python = world_executable_python(at / "python")
+            python = world_executable_python()
             as_user = ("/usr/bin/setpriv", *who, "/usr/bin/env", "-i", f"HOME={at}/user")
             made.process.command = (*as_user, python, *made.process.command[1:])
             (at / "user").mkdir()

@@ -165,7 +165,7 @@ def running(request):
             node = OtherUsersNode(world.node(at, "clinic", config, process=NodeProcess).process)
             who = f"--reuid={ORDINARY} --regid={ORDINARY} --clear-groups --pdeathsig=TERM".split()
             as_user = ("/usr/bin/setpriv", *who, "/usr/bin/env", "-i", f"HOME={at}")
-            python = world_executable_python(at / "python")
+            python = world_executable_python()
             node.process.command = (*as_user, python, *node.process.command[1:])
             for path in (at, *at.rglob("*")):
                 os.lchown(path, ORDINARY, ORDINARY)

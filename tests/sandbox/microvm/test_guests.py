@@ -21,7 +21,7 @@ from sandbox.runtimes.native.microvm import QEMU, Microvm, MicrovmHost
 from sandbox.runtimes.native.program import COMMAND
 from sandbox.runtimes.native.runtime import NativeRuntime
 from tests.attacks import tiers
-from tests.attacks.jail_helpers import AS_USER, IS_ROOT, ORDINARY, SYSTEM_PYTHON, nothing
+from tests.attacks.jail_helpers import AS_USER, BASE_PYTHON, IS_ROOT, ORDINARY, nothing
 from tests.sandbox.runtimes.native_scripts import ASK, WEATHER
 from tests.sandbox.runtimes.native_world import Clerk, folder, native
 
@@ -113,7 +113,7 @@ async def test_unmodified_program_runs_on_guest_kernel_behind_the_gate(
     if IS_ROOT:
         os.chown(own, ORDINARY, ORDINARY)
         shutil.copytree(CACHE / "microvm", folder / "microvm")
-        host = MicrovmHost(folder, allow_emulation=True, python=SYSTEM_PYTHON, command=AS_USER)
+        host = MicrovmHost(folder, allow_emulation=True, python=BASE_PYTHON, command=AS_USER)
         await host.probe(again=host.known().accelerator == "kvm")  # root's KVM access may not apply
         clerk = clerk_with(nursery, host, AS_USER)
     await clerk.start(native(own, code, tier=3, endpoints=(WEATHER,)))

@@ -224,7 +224,7 @@ def without_namespaces(monkeypatch):
     with world.directory() as folder:
         monkeypatch.chdir(folder)
         if IS_ROOT:
-            python = world_executable_python(folder / "python")
+            python = world_executable_python()
             os.chown(folder, ORDINARY, ORDINARY)
         settings = {"env": {"HOME": str(folder), **pip_variables(folder)}, "text": True, **user}
         yield lambda *words: subprocess.run(
