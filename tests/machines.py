@@ -29,7 +29,8 @@ import os
 from sandbox.runtimes.native import program
 if os.geteuid() == 0:
     who = "/usr/bin/setpriv", "--reuid=23456", "--regid=23456", "--clear-groups"
-    program.probe.__defaults__ = ((*who, os.path.realpath(program.COMMAND[0]), *program.COMMAND[1:]),)
+    python, *words = program.COMMAND
+    program.probe.__defaults__ = ((*who, os.path.realpath(python), *words),)
     os.geteuid = lambda: 23_456
 """
 MACOS = Path(__file__).with_name("macos.py").read_text(encoding="utf-8")

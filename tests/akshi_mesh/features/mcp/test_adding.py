@@ -32,6 +32,7 @@ pytestmark = [
     pytest.mark.skipif(probe().level is None, reason="no jail for programs"),
 ]
 PROGRAM = (sys.executable, str(SERVER))
+BY_SHELL = ("python3", str(SERVER))  # a jailed shell can only run the system's programs
 CALLER = """\
 import json, akshi
 def answer(task):
@@ -91,9 +92,8 @@ def test_server_is_added_to_stopped_node_and_removed_from_running_node(node):
 
 def test_what_a_server_prints_is_erased_with_a_task_and_is_not_in_the_nodes_log(node):
     with world.running(node):
-        noisy = ("sh", "-c", 'printf "%s to %s\\n" talks itself >&2; exec "$@"', "sh", *PROGRAM)
-        readable = (f"--read={path}" for path in (SERVER.parent, sys.prefix, sys.base_prefix))
-        node.must("mcp", "add", "noisy", "--reads", "environment", *readable, "--", *noisy)
+        noisy = ("sh", "-c", 'printf "%s to %s\\n" talks itself >&2; exec "$@"', "sh", *BY_SHELL)
+        node.must("mcp", "add", "noisy", "--reads", "environment", f"--read={SERVER}", "--", *noisy)
         task = node.ask("self/clerk", "noisy environment {}")
         assert "MCP server noisy: talks to itself" in node.must("agents", "logs", "clerk").out
         node.must("task", "remove", task["id"], "--yes")
@@ -107,10 +107,9 @@ def test_secret_that_a_server_prints_is_redacted_in_the_agents_log(node, monkeyp
     monkeypatch.setenv("A_TOKEN", TOKEN)
     padding = "x" * (LOGGED_CHARS_MAX - len(TOKEN) + 2)
     script = f'echo "uses $A_TOKEN" >&2; echo "{padding}$A_TOKEN"; exec "$@"'
-    readable = (f"--read={path}" for path in (SERVER.parent, sys.prefix, sys.base_prefix))
-    options = ("--reads", "environment", "--env", "A_TOKEN", *readable)
+    options = ("--reads", "environment", "--env", "A_TOKEN", f"--read={SERVER}")
     with world.running(node):
-        node.must("mcp", "add", "leaky", *options, "--", "sh", "-c", script, "sh", *PROGRAM)
+        node.must("mcp", "add", "leaky", *options, "--", "sh", "-c", script, "sh", *BY_SHELL)
         node.ask("self/clerk", "leaky environment {}")
         logged = node.must("agents", "logs", "clerk").out
         node.must("mcp", "remove", "clerk/leaky")
