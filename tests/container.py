@@ -5,7 +5,10 @@ mount and process namespaces of its own, and runs as root:
 
     unshare --mount --pid --fork --kill-child python -m tests.container
 
-The base images are Debian 12, and so must this machine be.
+The base image is only modeled, and this machine must be Debian. As in the real image, `python3` is
+in /usr/local/bin and not in /usr/bin. It links to the interpreter that runs this program, which
+every user must be able to read. Everything else is this machine's, so the model does not notice a
+step or a library that needs a package which the real image lacks.
 """
 
 import json
@@ -14,12 +17,15 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
 LAYERS = Path("/dev/shm")
+BASE_IMAGE = "python:3.14-slim"
+BASE_PATH = "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
 TIMEOUT_S = 120.0
 # Otherwise, pip would compile thousands of modules, of which a node needs few. (In the environment,
 # the value `no` turns this option on.)
@@ -45,7 +51,7 @@ class Stage:
         """Return the command that runs `words` in the image, with only the image's environment."""
         kept = {name: value for name, value in os.environ.items() if name.startswith("PIP_")}
         quick = OF_ROOT if user == "root" else OF_USER
-        given = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", **kept, **quick, **self.environment}
+        given = {"PATH": BASE_PATH, **kept, **quick, **self.environment}
         settings = [f"{name}={value}" for name, value in given.items()]
         return [
             "chroot",
@@ -67,7 +73,16 @@ def new_stage(name: str) -> Stage:
     for kind, place in (("proc", "proc"), ("tmpfs", "tmp"), ("tmpfs", "run")):
         subprocess.run(["mount", "-t", kind, kind, layer / "root" / place], check=True)
     subprocess.run(["mount", "--rbind", "/dev", layer / "root" / "dev"], check=True)
+    place_python(layer / "root")
     return Stage(layer / "root")
+
+
+def place_python(root: Path) -> None:
+    """Put `python3` where the base image has it."""
+    (root / "usr/bin/python3").unlink(missing_ok=True)
+    link = root / "usr/local/bin/python3"
+    link.unlink(missing_ok=True)
+    link.symlink_to(Path(sys.executable).resolve())
 
 
 def build(text: str) -> Stage:
@@ -81,7 +96,7 @@ def build(text: str) -> Stage:
                 pass
             case "FROM":
                 image, _, name = rest.partition(" AS ")
-                assert image == "debian:12-slim", image
+                assert image == BASE_IMAGE, image
                 stage = stages[name] = new_stage(name or "last")
             case "RUN":
                 done = stage.run(["/bin/sh", "-ec", rest])
