@@ -148,7 +148,7 @@ test-microvm: $(DEV) $(IMAGE) ## run the tests that boot a microVM
 test-nat: $(DEV) nftables iroh-relay model ## test NAT traversal with a real iroh relay and nine pairs of routers
 	$(BIN)/python -m pytest -rP --slow homes
 
-# Needs root. The guests are cached in ~/.cache/akshi/machines; see docs/explanation/testing.md.
+# Needs root and micromamba. The guests are cached in ~/.cache/akshi/machines; see docs/explanation/testing.md.
 test-vms: $(DEV) ## test a small server and an ARM64 machine in QEMU, including power loss
 	@dpkg -s $(GUEST_PACKAGES) >/dev/null 2>&1 || $(call from_debian,$(GUEST_PACKAGES),the guests)
 	$(BIN)/python -m pytest --slow machines

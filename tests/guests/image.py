@@ -1,4 +1,7 @@
-"""Build a guest's disk, kernel and initrd from Debian packages. This needs root.
+"""Build a guest's disk, kernel and initrd from Debian packages. This needs root and micromamba.
+
+No stable Debian release has a Python that the node accepts, so the node's interpreter comes from
+conda-forge. Native agents still run on Debian's own `python3`.
 
 The system, the node's libraries and the compiled Python runtime stay in the user's cache until
 their inputs change. Only the wheel is replaced for each run. The packages for ARM64 are only
@@ -24,7 +27,9 @@ from sandbox.runtimes.wasm.code_cache import engine_id
 REPOSITORY = Path(__file__).parents[2]
 LAB = Path(__file__).with_name("lab")
 SUITE = "bookworm"
-PYTHON = "python3.11"  # the version in that Debian suite
+PYTHON_VERSION = "3.14"  # also in lab/runtime.toml
+PYTHON = f"python{PYTHON_VERSION}"
+PYTHON_HOME = "/opt/python"
 USER, USER_ID = "user", 1000
 VENV = "/opt/akshi"
 DISK_SIZE = "4G"
@@ -54,6 +59,7 @@ _SSHD_CONFIG = "HostKey /etc/ssh/guest_key\nUsePAM {pam}\nLoginGraceTime 0\n"
 @dataclass(frozen=True)
 class Architecture:
     debian: str
+    conda: str
     machine: str  # as `uname -m` prints it
     cpu: str  # a QEMU CPU model
     packages: tuple[str, ...]
@@ -62,6 +68,7 @@ class Architecture:
 
 X86_64 = Architecture(
     "amd64",
+    "linux-64",
     "x86_64",
     "Nehalem",
     ("dbus", "dbus-user-session", "libpam-systemd", "procps", "systemd-sysv", "udev"),
@@ -69,6 +76,7 @@ X86_64 = Architecture(
 )
 ARM64 = Architecture(
     "arm64",
+    "linux-aarch64",
     "aarch64",
     "cortex-a72",  # as in a Raspberry Pi 4
     ("base-files", "coreutils", "dash", "libstdc++6", "util-linux"),
@@ -101,6 +109,7 @@ def prepare(architecture: Architecture) -> Path:
     )
     lock = REPOSITORY / "requirements.lock"
     _cached(root, f"{SUITE} {packages}", lambda: _bootstrap(architecture, packages, root))
+    _cached(_python_home(root), PYTHON, lambda: _install_python(architecture, root))
     _cached(
         _site(root),
         lock.read_text(),
@@ -124,8 +133,7 @@ def python_runtime(architecture: Architecture) -> Path:
             emulator = (f"qemu-{architecture.machine}", "-cpu", architecture.cpu, "-L", root)
             # Python ignores the wheel's .pth file in a directory on PYTHONPATH.
             path = f"{_site(root)}:{_site(root)}/akshi_mesh/_packages"
-            variables = ("-E", f"PYTHONHOME={root}/usr", "-E", f"PYTHONPATH={path}")
-            python = [*emulator, *variables, root / "usr/bin" / PYTHON]
+            python = [*emulator, "-E", f"PYTHONPATH={path}", _python_home(root) / "bin" / PYTHON]
         _run(*python, LAB / "python_runtime.py", "compile", code)
 
     _cached(code.parent, (runtime_digest() + engine_id()).hex(), compile_)
@@ -158,7 +166,21 @@ def _bootstrap(architecture: Architecture, packages: str, root: Path) -> None:
     else:
         options += ["--variant=extract"]
     _run("mmdebstrap", "--quiet", *options, SUITE, root)
-    _compile(root, root / "usr/lib" / PYTHON)
+
+
+def _python_home(root: Path) -> Path:
+    return root / PYTHON_HOME.lstrip("/")
+
+
+def _install_python(architecture: Architecture, root: Path) -> None:
+    # Without copies, the files would be hard links into micromamba's cache.
+    _run(
+        *("micromamba", "create", "--quiet", "--yes", "--always-copy"),
+        *("--override-channels", "--channel", "conda-forge", "--platform", architecture.conda),
+        *("--prefix", _python_home(root), "--relocate-prefix", PYTHON_HOME),
+        f"python={PYTHON_VERSION}",
+    )
+    _compile(root, _python_home(root) / "lib" / PYTHON)
 
 
 def _site(root: Path) -> Path:
@@ -168,7 +190,7 @@ def _site(root: Path) -> Path:
 def _install(architecture: Architecture, root: Path, *what: str | Path) -> None:
     _run(
         *(sys.executable, "-m", "uv", "pip", "install", "--quiet", "--no-deps", "--no-config"),
-        *("--python", sys.executable, "--python-version", PYTHON.removeprefix("python")),
+        *("--python", sys.executable, "--python-version", PYTHON_VERSION),
         *("--python-platform", f"{architecture.machine}-manylinux_2_36"),
         *("--only-binary", ":all:", "--link-mode", "copy", "--target", _site(root), *what),
     )
@@ -188,8 +210,8 @@ def _install_wheel(architecture: Architecture, root: Path) -> None:
         _install(architecture, root, "--reinstall", *Path(dist).glob("*.whl"))
     main = "import sys\nfrom akshi_mesh.program.main import main\nsys.exit(main())\n"
     _write(root, f"{VENV}/bin/akshi-node", f"#!{VENV}/bin/python\n{main}", mode=0o755)
-    _write(root, f"{VENV}/pyvenv.cfg", "home = /usr/bin\n")
-    _link(root, f"{VENV}/bin/python", "/usr/bin/python3")
+    _write(root, f"{VENV}/pyvenv.cfg", f"home = {PYTHON_HOME}/bin\n")
+    _link(root, f"{VENV}/bin/python", f"{PYTHON_HOME}/bin/{PYTHON}")
     _link(root, "/usr/bin/akshi-node", f"{VENV}/bin/akshi-node")
 
 
