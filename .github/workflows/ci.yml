@@ -39,6 +39,8 @@ jobs:
         if: matrix.job != 'checks'
         with:
           node-version: "26"
+      - uses: dtolnay/rust-toolchain@stable # for Rust agents
+        if: matrix.job != 'checks'
       - uses: actions/setup-java@v6 # for the TLA+ models
         if: matrix.job == 'proofs'
         with:

@@ -70,17 +70,13 @@ async def test_memory_bomb_fails_without_growing_the_node(home: DatabaseHome, sq
     assert await home.query(OTHER, "SELECT 1") == [[1]]
 
 
-async def test_huge_value_fails_only_its_statement(home: DatabaseHome) -> None:
+async def test_exhausted_heap_fails_only_its_statement(home: DatabaseHome) -> None:
     """The hard heap limit applies within a step, so the agent's other tasks are unaffected."""
     home.limits["cpu_s"] = 60.0
     await home.restart_node()
     await home.execute(TASK, "CREATE TABLE t (a)")
     with pytest.raises(ActFailed, match="too much memory") as refused:
-        await home.query(
-            OTHER,
-            "SELECT length(json_pretty('[' || replace(hex(zeroblob(30000)), '0', '1,') || '1]',"
-            " printf('%.120000c', ' ')))",
-        )
+        await home.query(OTHER, COUNT + "SELECT count(DISTINCT i || hex(zeroblob(60000))) FROM n")
     assert refused.value.code is FaultCode.BUDGET_EXCEEDED
     await home.end(TASK)
     assert await home.query(OTHER, "SELECT * FROM t") == []

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from akshi_mesh.features.journal import operations as journals
+from sync.storage import scrub
 from sync.storage.database import Database
 from tests.promises import world
 
@@ -31,7 +32,7 @@ def test_node_stops_for_damage_in_a_page_that_it_does_not_need():
 
 
 def leave_stale_copies(path):
-    """Delete rows with the text "hunter2" that SQLite has moved before. Return the other rows."""
+    """Leave "hunter2" in the gaps of pages, as SQLite did before 3.55. Return the table's rows."""
     rng = random.Random(1)
     schema = "CREATE TABLE moved (key INTEGER PRIMARY KEY, text TEXT)"
     with closing(Database.open(str(path), schemas=[schema])) as database:
@@ -41,6 +42,10 @@ def leave_stale_copies(path):
                 database.execute("INSERT INTO moved VALUES (?, ?)", (key, text))
             database.execute("DELETE FROM moved WHERE key % 2")
         kept = database.rows("SELECT * FROM moved")
+        start = scrub._GAP_START
+        stale = f"CAST(substr(data, 1, {start}) || 'hunter2' || substr(data, {start} + 8) AS BLOB)"
+        has_room = f"{scrub._byte(0)} = 13 AND {start} + 7 <= {scrub._GAP_END}"
+        scrub._run(database, f"UPDATE sqlite_dbpage SET data = {stale} WHERE {has_room}")
     assert b"hunter2" in path.read_bytes()
     return kept
 
