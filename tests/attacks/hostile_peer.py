@@ -10,6 +10,7 @@ from akshi_mesh.transport.errors import DialFailed
 from akshi_mesh.transport.wire import (
     CREDIT,
     ENVELOPE,
+    FRAGMENT,
     HEADER_BYTES,
     PING,
     pack,
@@ -57,20 +58,24 @@ def refused_tasks(raw_peer: RawPeer, node: Node) -> Send:
 
 def accepted_tasks(raw_peer: RawPeer, node: Node) -> Send:
     """Send small permitted tasks, and acknowledge each result so that more are accepted."""
+    begun = bytearray()
 
     def send() -> None:
         for _ in range(BATCH):
             task = _task(raw_peer, node)
             while raw_peer.room[0] < len(task) + HEADER_BYTES:
-                _acknowledge(raw_peer, node)
+                _acknowledge(raw_peer, node, begun)
             raw_peer.say(task)
-        _acknowledge(raw_peer, node)
+        _acknowledge(raw_peer, node, begun)
 
     return send
 
 
-def _acknowledge(raw_peer: RawPeer, node: Node) -> None:
-    """Read incoming messages, waiting if necessary, and acknowledge the results among them."""
+def _acknowledge(raw_peer: RawPeer, node: Node, begun: bytearray) -> None:
+    """Read incoming messages, waiting if necessary, and acknowledge the results among them.
+
+    `begun` keeps an envelope's fragments, which the node sends once the link seems slow.
+    """
     data = raw_peer.stream.recv(65_536)
     if not data:
         raise ConnectionResetError
@@ -79,10 +84,15 @@ def _acknowledge(raw_peer: RawPeer, node: Node) -> None:
         if kind == CREDIT:
             lane, amount = unpack_credit(body)
             raw_peer.room[lane] += amount
+        elif kind == FRAGMENT and body[0] == ENVELOPE:
+            size += len(body) + HEADER_BYTES
+            begun += body[1:]
         elif kind == ENVELOPE:
             size += len(body) + HEADER_BYTES
+            whole = bytes(begun + body)
+            begun.clear()
             heard = open_envelope(
-                body, network=NETWORK, me=raw_peer.key.public_key, now_ms=now_us() // 1_000
+                whole, network=NETWORK, me=raw_peer.key.public_key, now_ms=now_us() // 1_000
             )
             if heard.kind is Kind.RESULT:
                 done.append(Receipt(heard.id, Disposition.DONE, ""))
