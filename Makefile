@@ -61,7 +61,7 @@ lint: $(DEV) ## check formatting and lint rules
 typecheck: $(DEV) ## check types and the import rules
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-cache
-	$(BIN)/lint-imports --no-cache --config .ci/cycles.toml
+	$(BIN)/lint-imports --no-cache .ci/cycles.toml
 
 reference: $(DEV) ## regenerate the reference pages and the blocking client's wrappers
 	$(BIN)/python -m tests.reference.blocking_client
