@@ -152,7 +152,7 @@ class AsyncRecords[T]:
             record = fitting[id(info)]
             return record if record is not None and matches(record, info["value"]) else None
 
-        records = RecordList[T]()
+        records: RecordList[T] = RecordList()
         listed = PagedList(convert, order_by, limit)
         while not listed.is_complete:
             page = await self._call(
@@ -203,7 +203,7 @@ class AsyncRecords[T]:
             query = TypedQuery(self._codec, conditions)
             stored_order = query.sorted_by(order_by)
             defaults = query.options()
-        found = ResultPage[T]()
+        found: ResultPage[T] = ResultPage()
         while True:
             page = await self._call(
                 operations.find,

@@ -143,7 +143,7 @@ class Records[T]:
         query = TypedQuery(self._codec, conditions)
         request = {"conditions": query.conditions, "order_by": query.sorted_by(order_by)}
         request |= query.options()
-        found = ResultPage[T]()
+        found: ResultPage[T] = ResultPage()
         while True:
             page = self._ask("find", **request, limit=limit - len(found), after=after)
             found += filter(None, map(self._fitting, page["records"]))
