@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import httpx
+import jwt
 import pytest
 from a2a.client import A2ACardResolver
 from a2a.types import a2a_pb2 as a2a
@@ -161,7 +162,8 @@ def test_push_url_without_https_is_refused(gateway: Gateway) -> None:
 def test_card_is_signed_by_the_node(gateway: Gateway) -> None:
     def key(key_id: str | None, _: str | None) -> Any:
         assert key_id == gateway.node.did
-        return Ed25519PublicKey.from_public_bytes(Did.parse(key_id).public_key)
+        public = Ed25519PublicKey.from_public_bytes(Did.parse(key_id).public_key)
+        return jwt.Key.load(public, "EdDSA")
 
     async def read() -> a2a.AgentCard:
         async with httpx.AsyncClient(timeout=60) as http:
