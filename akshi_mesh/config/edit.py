@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import tomlkit
-from tomlkit.container import Container
+from tomlkit.container import Container, OutOfOrderTableProxy
 from tomlkit.exceptions import TOMLKitError
 from tomlkit.items import AoT, Array, InlineTable, Item, String, StringType, Table, Trivia
 
@@ -218,6 +218,9 @@ def _changed_text(text: str, key_path: KeyPath, value: Any, *, inline: bool) -> 
         key = key_path[depth]
         takes_sections &= not isinstance(parent[key], InlineTable | Array)
         takes_sections &= not _is_dotted(parent, key)
+        if isinstance(parent, OutOfOrderTableProxy) and isinstance(parent[key], AoT):
+            # Its sections may be scattered, and a change to their merged view would be lost.
+            parent[key] = parent[key]
         parent = parent[key]
         depth = depth + 1
     key = key_path[depth]

@@ -115,6 +115,21 @@ def test_an_agent_is_removed_with_its_sections(tmp_path, spelling):
     assert edit.write().agents == ()
 
 
+@pytest.mark.parametrize("removed", "abc")
+def test_sections_of_an_array_may_alternate_with_others(tmp_path, removed):
+    pair = '[[router.routes]]\nname = "{0}" # a route\n# its agent\n[[agents]]\nname = "{0}"\n'
+    edit = edit_of(tmp_path, "[router]\nother = 1\n" + "".join(map(pair.format, "abc")))
+    before = edit.text
+    edit.append(("router", "routes"), {"name": "d"})
+    assert edit.text.count("#") == 6
+    assert [route["name"] for route in tomllib.loads(edit.text)["router"]["routes"]] == [*"abcd"]
+
+    edit = edit_of(tmp_path, before)
+    edit.remove(("router", "routes", "abc".index(removed)))
+    kept = [{"name": name} for name in "abc" if name != removed]
+    assert tomllib.loads(edit.text)["router"] == {"other": 1, "routes": kept}
+
+
 def test_edit_separates_new_sections_and_keeps_line_comments(tmp_path):
     edit = edit_of(tmp_path, SPELLINGS["sections"])
     edit.set((*edit.agent("a"), "capabilities", "journal"), True)
