@@ -218,9 +218,9 @@ def _changed_text(text: str, key_path: KeyPath, value: Any, *, inline: bool) -> 
         key = key_path[depth]
         takes_sections &= not isinstance(parent[key], InlineTable | Array)
         takes_sections &= not _is_dotted(parent, key)
-        if isinstance(parent, OutOfOrderTableProxy) and isinstance(parent[key], AoT):
+        if isinstance(parent[key], AoT) and isinstance(parent, OutOfOrderTableProxy):
             # Its sections may be scattered, and a change to their merged view would be lost.
-            parent[key] = parent[key]
+            parent[str(key)] = parent[str(key)]
         parent = parent[key]
         depth = depth + 1
     key = key_path[depth]
