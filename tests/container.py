@@ -8,7 +8,7 @@ mount and process namespaces of its own, and runs as root:
 The base image is only modeled, and this machine must be Debian. As in the real image, `python3` is
 in /usr/local/bin and not in /usr/bin. It links to the interpreter that runs this program, which
 every user must be able to read. Everything else is this machine's, so the model does not notice a
-step or a library that needs a package which the real image lacks.
+step or a library that needs a package that is missing from the real image.
 """
 
 import json

@@ -5,7 +5,6 @@ import builtins
 import inspect
 import re
 import typing
-from annotationlib import Format
 
 import pytest
 
@@ -59,10 +58,7 @@ def test_blocking_and_async_classes_have_the_same_methods(name):
     shared = public_methods(blocking) - {"at"}
     assert shared == public_methods(twin) - {"events"}
     for method in shared:
-        first, second = (
-            inspect.signature(getattr(kind, method), annotation_format=Format.STRING)
-            for kind in (blocking, twin)
-        )
+        first, second = (inspect.signature(getattr(kind, method)) for kind in (blocking, twin))
         assert first.parameters == second.parameters, method
 
 

@@ -1,5 +1,7 @@
 """The client for trio and asyncio. Its docstrings also describe the blocking client."""
 
+from __future__ import annotations  # so that `inspect.signature` works for users
+
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
 from pathlib import Path

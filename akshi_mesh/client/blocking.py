@@ -3,6 +3,8 @@
 The methods that only wait for a coroutine are in `generated.py`.
 """
 
+from __future__ import annotations  # so that `inspect.signature` works for users
+
 import math
 from collections.abc import AsyncIterator, Generator, Iterable, Iterator, Mapping
 from contextlib import suppress

@@ -109,7 +109,12 @@ class InvalidRecord(UsageError, ValueError):
 class PartlyWritten(CommandFailed):
     """`update_many` failed after `writes`. The next `uncertain` updates may also be written."""
 
-    def __init__(self, writes: list[RecordWrite], batch_size: int, cause: Error) -> None:
+    def __init__(
+        self,
+        writes: "list[RecordWrite]",  # noqa: UP037 - so that `inspect.signature` works for users
+        batch_size: int,
+        cause: Error,
+    ) -> None:
         self.writes = writes
         self.uncertain = batch_size if isinstance(cause, NoNode | NodeBug) else 0
         rest = f"possibly the next {batch_size:,}" if self.uncertain else "no others"

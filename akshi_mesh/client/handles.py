@@ -1,5 +1,7 @@
 """The handles of a sent task, for both clients."""
 
+from __future__ import annotations  # so that `inspect.signature` works for users
+
 import math
 from typing import TYPE_CHECKING, Any, overload
 

@@ -3,6 +3,8 @@
 Every command loads this module, so each method imports the operations only when it is called.
 """
 
+from __future__ import annotations  # so that `inspect.signature` works for users
+
 import math
 import warnings
 from collections import deque

@@ -1,5 +1,7 @@
 """Turn the node's records and notes into values, warnings and a stream of changes."""
 
+from __future__ import annotations  # so that `inspect.signature` works for users
+
 import sys
 import warnings
 from collections import deque

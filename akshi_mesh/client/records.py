@@ -3,6 +3,8 @@
 Every command loads the client, so import this module only in the functions that need it.
 """
 
+from __future__ import annotations  # so that `inspect.signature` works for users
+
 import builtins
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager

@@ -27,7 +27,7 @@ from sandbox.runtimes.wasm.code_cache import engine_id
 REPOSITORY = Path(__file__).parents[2]
 LAB = Path(__file__).with_name("lab")
 SUITE = "bookworm"
-PYTHON_VERSION = "3.14"  # also in lab/runtime.toml
+PYTHON_VERSION = "3.14"  # must match the path in lab/runtime.toml
 PYTHON = f"python{PYTHON_VERSION}"
 PYTHON_HOME = "/opt/python"
 USER, USER_ID = "user", 1000

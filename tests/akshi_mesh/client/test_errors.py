@@ -2,7 +2,6 @@
 
 import inspect
 import pickle
-from annotationlib import Format
 from unittest.mock import AsyncMock
 
 import pytest
@@ -38,9 +37,7 @@ def check_round_trip(error):
 def test_public_error_survives_pickling(kind):
     arguments = {
         name: BY_NAME.get(name) or BY_TYPE.get(parameter.annotation, name)
-        for name, parameter in inspect.signature(
-            kind, annotation_format=Format.FORWARDREF
-        ).parameters.items()
+        for name, parameter in inspect.signature(kind).parameters.items()
     }
     check_round_trip(kind(**arguments))
 
