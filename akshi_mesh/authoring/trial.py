@@ -184,7 +184,11 @@ class ProgramTrial:
             )
             try:
                 async with running(policy, "full") as program:
-                    with closing(JailSockets(ours)) as sockets:
+                    sockets = JailSockets.receive(ours)
+                    if sockets is None:
+                        why = f"the jail launcher ended with exit code {await program.wait()}"
+                        raise ProgramNotStarted(policy.argv[0], why=why)
+                    with closing(sockets):
                         async with trio.open_nursery() as nursery:
                             nursery.start_soon(network.run, sockets)
                             nursery.start_soon(self._wait_ended, program)

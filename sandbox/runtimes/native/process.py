@@ -47,7 +47,7 @@ from sandbox.errors import (
 )
 from sandbox.formats.a2a.profile import Profile
 from sandbox.hostcall import Faulted, FaultKind, GuestReturned
-from sandbox.jail.launcher import SIGNALLED
+from sandbox.jail.launcher import EXIT_NOT_STARTED, SIGNALLED
 from sandbox.pacing.rate import LoopShare
 from sandbox.runtimes.base import Exit, ProcessLabel
 from sandbox.runtimes.native.bytecode import bytecode_note
@@ -340,7 +340,11 @@ class ProgramProcess:
                     self._program = program
                     if self.is_killed:
                         return None
-                    with closing(JailSockets(ours)) as sockets, self._idle:
+                    sockets = JailSockets.receive(ours)
+                    if sockets is None:
+                        code = await output.communicate(program, "")
+                        return self._outcome(code or EXIT_NOT_STARTED, output)
+                    with closing(sockets), self._idle:
                         self._sockets = sockets
                         async with trio.open_nursery() as self._nursery:
                             self._nursery.start_soon(self._network.run, sockets)

@@ -1,6 +1,7 @@
 """`agents add` test-runs an agent, and refuses it if it cannot start."""
 
 import tomllib
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -158,3 +159,12 @@ def test_a_sandboxed_python_agent_is_added_with_a_note_about_its_env_file(add, t
     added, printed = add(program, "--tier", "1", "--no-trial")
     assert added
     assert "the settings in .env will not apply" in printed
+
+
+@needs_jail
+def test_agent_is_refused_if_the_launcher_of_its_trial_is_killed(add, monkeypatch):
+    killed = ("/bin/sh", "-c", "kill -9 $$")
+    monkeypatch.setattr(trial, "running", partial(trial.running, command=killed))
+    added, printed = add("print(input())", *TIER_2)
+    assert not added
+    assert "the jail launcher ended with exit code 137" in printed

@@ -346,6 +346,29 @@ async def test_a_program_that_is_always_killed_fails(nursery: trio.Nursery, fold
 
 
 @needs_jail
+async def test_a_task_runs_again_if_its_launcher_is_killed_at_the_start(
+    nursery: trio.Nursery, folder: Path, tmp_path: Path
+) -> None:
+    die_once = 'test -e "$0" && exec "$@"; : >"$0"; kill -9 $$'
+    clerk = Clerk(nursery, ("/bin/sh", "-c", die_once, str(tmp_path / "died"), *COMMAND))
+    await clerk.start(native(folder, "print(input())", restart_backoff_s=0.01))
+    assert await clerk.run() == AttemptCompleted('[{"text":"hi"}]')
+    assert (tmp_path / "died").exists()
+
+
+@needs_jail
+@pytest.mark.parametrize("code", [0, 1])
+async def test_a_launcher_that_exits_at_the_start_fails_the_task_with_its_error(
+    nursery: trio.Nursery, folder: Path, code: int
+) -> None:
+    clerk = Clerk(nursery, ("/bin/sh", "-c", f"echo no such module >&2; exit {code}"))
+    await clerk.start(native(folder, "print(input())"))
+    failed = await clerk.run()
+    assert isinstance(failed, AttemptFailed)
+    assert "no such module" in failed.why
+
+
+@needs_jail
 async def test_a_forbidden_system_call_stops_the_agent(clerk: Clerk, folder: Path) -> None:
     await clerk.start(
         native(folder, "import ctypes; ctypes.CDLL(None).mount(b'x', b'/', b'tmpfs', 0, None)")

@@ -3,7 +3,7 @@
 import socket
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final, NoReturn
+from typing import Final, NoReturn, Self
 
 import trio
 
@@ -29,11 +29,22 @@ _SOCKETS_MAX: Final = 64
 class JailSockets:
     """The sockets that the launcher created in an agent's network namespace."""
 
-    def __init__(self, channel: socket.socket) -> None:
-        """Receive the sockets that the launcher sent over `channel` before it started the agent."""
-        _, descriptors, _, _ = socket.recv_fds(channel, 1, _SOCKETS_MAX)
+    def __init__(self, descriptors: list[int]) -> None:
         made = [trio.socket.from_stdlib_socket(socket.socket(fileno=fd)) for fd in descriptors]
         self.names, self.way_in, *self.listeners = made
+
+    @classmethod
+    def receive(cls, channel: socket.socket) -> Self | None:
+        """Receive the sockets that the launcher sent over `channel` before it started the agent.
+
+        Return None if the launcher died first, for example because the host ran out of memory.
+        """
+        channel.setblocking(False)
+        try:
+            _, descriptors, _, _ = socket.recv_fds(channel, 1, _SOCKETS_MAX)
+        except BlockingIOError:
+            return None
+        return cls(descriptors)
 
     def close(self) -> None:
         """Close the sockets, which would otherwise keep the network namespace alive."""
