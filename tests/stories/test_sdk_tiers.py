@@ -5,18 +5,22 @@ Only a test with `@difference` may expect anything that depends on the tier.
 
 import inspect
 import json
+import re
 import time
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from akshi_mesh.cli.answers import failure_of as cli_failure_of
 from akshi_mesh.client import InvalidInput, NotCompleted, OutcomeUnknown, Rejected
 from akshi_mesh.features.agents import operations as agents
+from akshi_mesh.features.agents.running.redaction import without_secrets
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.gateways.a2a.events import task_of
 from sandbox.errors import FaultCode
+from sync.tasks.messages import Failed
 from tests.promises import world
 from tests.promises.world import wait_until
 from tests.sandbox import record_programs
@@ -27,6 +31,7 @@ pytestmark = [pytest.mark.slow, needs_jail]
 
 MANUAL = Path(__file__).parents[2] / "docs/reference/libraries.md"
 DIFFERENCES = []
+NO_SECRETS = SimpleNamespace(cleaned=str, cleaned_for_others=str)
 
 
 @pytest.fixture(scope="module")
@@ -334,6 +339,40 @@ def test_traceback_has_the_agents_lines_and_no_host_paths(tier):
     assert str(tier.node.home.parent) not in why
     assert str(Path(json.__file__).parent) not in why
     tier.node.wait_event("agent.said", task=task.id, said="error")
+
+
+def test_long_error_keeps_its_class_and_the_start_of_its_message(tier):
+    why = failure_of(tier.send("raise ValueError('bad rows: ' + 'x' * 3000)"))["why"]
+    assert why.startswith("Traceback")
+    assert "\nValueError: bad rows: xxx" in why
+    assert why.endswith("x…")
+
+
+def test_long_error_in_a_group_is_named(tier):
+    code = "raise ExceptionGroup('all', [KeyError('sku'), ValueError('x' * 3000)])"
+    assert "KeyError: 'sku'" in failure_of(tier.send(code))["why"]
+
+
+@pytest.mark.parametrize("padding", [0, 27, 54, 2_000])
+def test_long_traceback_is_cut_between_frames_so_that_peers_get_no_source(tier, padding):
+    """A source line is recognized by the frame above it, which a cut must not separate from it."""
+    code = f"""
+        import linecache
+        file = __file__.replace("plain", "prices")
+        calls = [f"f{{n + 1}}('private{"e" * padding}')" for n in range(40)]
+        calls.append("{{'private': 1}}['sku']")
+        lines = [f"def f{{n}}(_): return {{call}}\\n" for n, call in enumerate(calls)]
+        linecache.cache[file] = (0, None, lines, file)
+        exec(compile("".join(lines), file, "exec"))
+        f0(0)
+    """
+    why = failure_of(tier.send(code))["why"]
+    assert "private" in why
+    for_peer = without_secrets(Failed("guest-error", why), NO_SECRETS, is_from_owner=False).why
+    first, *frames, last = for_peer.splitlines()
+    assert (first, last) == ("Traceback (most recent call last):", "KeyError: 'sku'")
+    assert all(re.fullmatch(r'  File "prices.py", line \d+, in f\d+', frame) for frame in frames)
+    assert frames[-1].endswith("in f40")
 
 
 def test_assistant_runs_its_tools_together(tier, monkeypatch):

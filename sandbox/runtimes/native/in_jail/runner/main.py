@@ -223,12 +223,23 @@ def _explained(bug: BaseException) -> str:
     with suppress(calls.Err):
         for line in text.splitlines():
             calls.call("task.log", "error", line[:_WHY_CHARS_MAX])
-    if len(text) + len(hint) > _WHY_CHARS_MAX:
-        trace.stack[:] = [frame for frame in trace.stack if frame.filename.startswith(_SOURCE)]
-        text = _cleaned("".join(trace.format(chain=False)))
-    text += hint
-    half = _WHY_CHARS_MAX // 2  # the class precedes a long message, and follows a long stack
-    return text if len(text) <= _WHY_CHARS_MAX else f"{text[:half]}…{text[1 - half :]}"
+    room = _WHY_CHARS_MAX - len(hint)
+    if len(text) > room:
+        text = _shortened(trace)
+    return (text if len(text) <= room else text[: room - 1] + "…") + hint
+
+
+def _shortened(trace: traceback.TracebackException) -> str:
+    """Return a traceback with only the agent's last frames.
+
+    It drops whole frames, because the node hides a source line from peers only below its frame.
+    """
+    own = [frame for frame in trace.stack if frame.filename.startswith(_SOURCE)]
+    stack = [_cleaned(frame) for frame in traceback.format_list(own)]
+    while sum(map(len, stack)) > _WHY_CHARS_MAX // 2:  # the other half is for the error
+        del stack[0]
+    error = _cleaned("".join(trace.format_exception_only(show_group=True)))
+    return "\n".join(["Traceback (most recent call last):", *stack, error])
 
 
 def _cleaned(text: str) -> str:
