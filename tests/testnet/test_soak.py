@@ -3,16 +3,18 @@
 from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
-from tests.soak import faults, removal
+from tests.soak import faults, removal, stock_work
 from tests.soak.activity import idle_features
 from tests.soak.checks import REMAILED, Checks
 from tests.soak.order_checks import UNSYNCED_EDITS, UNSYNCED_FILES, OrderChecks
 from tests.soak.orders import OrderView, files_in
-from tests.soak.record import Edit, Movement, Outage, Record, Restore, Sale, Transfer
+from tests.soak.record import SELLER, Edit, Movement, Outage, Record, Restore, Sale, Transfer
 from tests.soak.removal import false_reports
+from tests.soak.sale_work import answer_decisions
 from tests.soak.sales import SaleChecks, StepRow, note_for
 from tests.soak.stock import StockItem, counter_problems, lost_movements
 from tests.soak.tree import SiteView, site_problems
@@ -259,6 +261,39 @@ def test_sale_must_match_its_decision_and_its_rows(changes, rows, outcome, outag
     task = {"outcome": outcome, "text": f"booked {note_for('s')}", "why": "", "updated_ms": 40}
     problems = list(SaleChecks(record).problems("s", rows, [task] if outcome else [], []))
     assert expected in problems[0] if expected else not problems
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_accepted", "outage", "expected"),
+    [
+        (UNANSWERED, True, IN_WAIT, ""),
+        ({}, True, IN_STEP, "is pending again"),
+        ({}, True, replace(IN_STEP, is_restore=True), ""),
+        (UNANSWERED, False, IN_WAIT, "was refused"),
+        (UNANSWERED, False, RESTORED, ""),
+    ],
+)
+def test_only_a_restore_excuses_a_lost_or_refused_answer(changes, is_accepted, outage, expected):
+    key = f"{SELLER}hub1"
+    record = Record(sales={key: sale(**changes)}, outages=[outage])
+    request = {"id": "a", "node": "did", "request": key, "hash": ""}
+    client = Mock(**{"call.side_effect": [[request], [{"ok": is_accepted, "why": "unknown"}]]})
+    node = SimpleNamespace(name="desk", did="did", client=client)
+    answer_decisions(SimpleNamespace(record=record), node, only_due=False)
+    assert expected in record.problems[0] if expected else not record.problems
+
+
+@pytest.mark.parametrize(
+    ("quantities", "problem_count"), [([100, 101], 0), ([101, 100], 1), ([-101, 100], 1)]
+)
+def test_page_of_a_query_must_be_sorted_and_in_range(monkeypatch, quantities, problem_count):
+    record = Record(movements={str(qty): Movement("desk", qty) for qty in quantities})
+    page = [Mock(id=qty, value={"qty": qty, "movements": [str(qty)]}) for qty in quantities]
+    client = Mock(**{"records.return_value.find.return_value": page})
+    monkeypatch.setattr(stock_work, "client_of", lambda _: nullcontext(client))
+    one_turn = Mock(**{"wait.side_effect": [False, True]})
+    stock_work.StockUser(SimpleNamespace(record=record), 1, one_turn).query_stock(Mock())
+    assert len(record.problems) == problem_count
 
 
 def test_library_agent_must_run_after_a_restore():
