@@ -7,7 +7,6 @@ is generated, so `a or b` is not, because a test that detects the first also det
 import ast
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
 
 BOUNDS = {ast.Lt: ast.LtE, ast.LtE: ast.Lt, ast.Gt: ast.GtE, ast.GtE: ast.Gt}
 OPPOSITES = {
@@ -40,23 +39,12 @@ def mutants(tree: ast.Module) -> list[Mutant]:
     """Return every mutant of every function and method in `tree`, in the order of the text."""
     decided = {id(test) for node in ast.walk(tree) for test in _decided(node)}
     return [
-        Mutant(name, kind, old, new, _lines(function, statement, old))
+        Mutant(name, kind, old, new, range(statement.lineno, (old.end_lineno or 0) + 1))
         for name, function in _functions(tree.body)
         for statement, node in _inside(function)
         for kind, old, new in _changes(node)
         if kind not in OPPOSITE or id(old) not in decided
     ]
-
-
-def _lines(function: Function, statement: ast.stmt, old: ast.expr) -> range:
-    # Python 3.11 does not trace a line that follows an exception thrown into `yield from`.
-    first = function if _delegates(function) else statement
-    return range(first.lineno, (old.end_lineno or 0) + 1)
-
-
-@lru_cache(maxsize=1)  # the mutants of a function are consecutive
-def _delegates(function: Function) -> bool:
-    return any(isinstance(node, ast.YieldFrom) for node in ast.walk(function))
 
 
 def break_tree(tree: ast.Module, mutant: Mutant) -> None:

@@ -181,6 +181,8 @@ def _measure(report: Path, session: pytest.Session, files: list[Path], data: Pat
     include = [str(file.absolute()) for file in files]
     measured = coverage.Coverage(data_file=str(data), include=include, config_file=False)
     measured.set_option("run:disable_warnings", ["no-data-collected"])
+    # The default core reports a line only once, so only the first test would seem to reach it.
+    measured.set_option("run:core", "ctrace")
     measured.start()
     durations = {}
     for item, following in pairwise([*session.items, None]):

@@ -80,6 +80,23 @@ def test_open():
 """
 
 
+def mutate(folder: Path, rule: str, tests: str) -> subprocess.CompletedProcess[str]:
+    (folder / "rule.py").write_text(rule)
+    (folder / "test_rule.py").write_text(tests)
+    program = (
+        "import pathlib, sys; from tests.mutation.runner import Target, run; "
+        "sys.exit(run([Target(pathlib.Path('rule.py'))], ['test_rule.py']))"
+    )
+    return subprocess.run(
+        [sys.executable, "-c", program],
+        cwd=folder,
+        env={**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": "-phypothesispytest"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
 @pytest.mark.parametrize(
     ("closed", "missed"),
     [
@@ -91,21 +108,43 @@ def test_untested_mutant_is_reported_as_survivor(
     closed: str, missed: list[str], tmp_path: Path
 ) -> None:
     """The mutant is in a property of a slotted dataclass, in a module that is already imported."""
-    (tmp_path / "rule.py").write_text(RULE)
-    (tmp_path / "test_rule.py").write_text(LOOKS.format(closed=closed))
-    program = (
-        "import pathlib, sys; from tests.mutation.runner import Target, run; "
-        "sys.exit(run([Target(pathlib.Path('rule.py'))], ['test_rule.py']))"
-    )
-    ended = subprocess.run(
-        [sys.executable, "-c", program],
-        cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": "-phypothesispytest"},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    ended = mutate(tmp_path, RULE, LOOKS.format(closed=closed))
     said = ended.stdout + ended.stderr
     assert [line for line in ended.stdout.splitlines() if " -> " in line] == missed, said
     assert ended.returncode == bool(missed), said
     assert f"3 mutants, {len(missed)} of them not noticed" in said
+
+
+def test_mutant_is_noticed_by_a_test_that_is_not_the_first_to_reach_it(tmp_path: Path) -> None:
+    tests = LOOKS.format(closed="") + "\ndef test_closed():\n    assert not Rule(0).is_open\n"
+    ended = mutate(tmp_path, RULE, tests)
+    assert "3 mutants, 0 of them not noticed" in ended.stdout + ended.stderr
+
+
+DELEGATES = """
+def ask():
+    try:
+        yield
+    except KeyError:
+        return
+
+def is_refused():
+    yield from ask()
+    return True
+"""
+THROWS = """
+import pytest
+from rule import is_refused
+
+def test_refusal():
+    steps = is_refused()
+    next(steps)
+    with pytest.raises(StopIteration) as stop:
+        steps.throw(KeyError())
+    assert stop.value.value
+"""
+
+
+def test_mutant_is_noticed_by_a_test_that_throws_into_a_generator(tmp_path: Path) -> None:
+    ended = mutate(tmp_path, DELEGATES, THROWS)
+    assert "2 mutants, 0 of them not noticed" in ended.stdout + ended.stderr
