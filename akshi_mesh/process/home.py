@@ -379,7 +379,14 @@ class Home:
 
     @property
     def exists(self) -> bool:
-        return self.security.is_dir()
+        """Whether the home was created. Raises UsageError if that cannot be determined."""
+        # `Path.is_dir` would also return false for another user's home, whose node may be running.
+        try:
+            return stat.S_ISDIR(self.security.stat().st_mode)
+        except OSError as failure:
+            if failure.errno == errno.ENOENT or failure.errno in _WRONG_FILE_TYPE:
+                return False
+            raise _unusable(self.path, failure) from failure
 
     def create(self) -> None:
         """Create the directories, readable only by their owner, and check existing ones."""

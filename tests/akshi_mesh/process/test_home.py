@@ -19,6 +19,7 @@ from identity.files import NODE_KEY, create_node_key
 from tests.raising import raises_exactly
 
 pytestmark = pytest.mark.slow("processes")
+NOBODY = 65_534
 
 
 @pytest.fixture
@@ -119,6 +120,18 @@ def test_missing_home_is_reported(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="no node at") as missing:
         Home(tmp_path / "none").check()
     assert missing.value.hint == "akshi-node init"
+
+
+def test_inaccessible_home_is_not_reported_as_missing(home: Home) -> None:
+    user = os.geteuid()
+    home.path.chmod(0)
+    os.seteuid(user or NOBODY)  # root ignores permissions
+    try:
+        with pytest.raises(UsageError, match="permission denied"):
+            home.check()
+    finally:
+        os.seteuid(user)
+        home.path.chmod(0o700)
 
 
 def test_invalid_home_is_reported(tmp_path: Path) -> None:
