@@ -70,6 +70,10 @@ def _fail_with_traceback(bug: BaseException) -> None:
 
 def run_sdk_agent(main: Path) -> None:
     """Import the file `main`, and answer the task."""
+    if sys.version_info < (3, 14):
+        why = f"the SDK needs Python 3.14 or later, and {sys.executable} is older"
+        _link().send("failed", f"{why}; recreate the virtual environment with a newer Python")
+        return
     sys.path.insert(0, _setting("sdk"))
     host = importlib.import_module("akshi_testing")
     host.install()
