@@ -10,6 +10,7 @@ import pytest
 
 from akshi_mesh import client
 from tests.reference.python_api import PAGES, REFERENCE, ROOT, class_blocks, regenerated
+from tests.sandbox.sdk_guest import guest  # noqa: F401 - a fixture
 
 
 @pytest.mark.parametrize("name", PAGES)
@@ -60,6 +61,25 @@ def test_blocking_and_async_classes_have_the_same_methods(name):
     for method in shared:
         first, second = (inspect.signature(getattr(kind, method)) for kind in (blocking, twin))
         assert first.parameters == second.parameters, method
+
+
+def read_public_signatures(module):
+    """Raise NameError if an unquoted annotation has a name that only a type checker imports."""
+    names = {*getattr(module, "__all__", ()), *dir(module)}
+    public = [getattr(module, name) for name in names if not name.startswith("_")]
+    for kind in filter(inspect.isclass, public.copy()):
+        public += (getattr(kind, name) for name in {"__init__", *public_methods(kind)})
+    for function in filter(inspect.isfunction, public):
+        inspect.signature(function)
+
+
+def test_signatures_of_the_client_can_be_read():
+    read_public_signatures(client)
+
+
+def test_signatures_of_the_sdk_can_be_read(request):
+    for module in request.getfixturevalue("guest"):
+        read_public_signatures(module)
 
 
 def test_client_reference_describes_every_public_class_and_method():

@@ -174,14 +174,14 @@ def records(name: str, cls: Any = None, *, store_validated: bool | None = None) 
     return Records(name, cls, store_validated=store_validated)
 
 
-def agents(target: str, about: str = "") -> Tool:
+def agents(target: str, about: str = "") -> "Tool":  # noqa: UP037 - for `inspect.signature`
     """Wrap the agent at `target` as an `Assistant` tool. `about` describes it to the model."""
     import akshi_assistant
 
     return akshi_assistant.agent_tool(target, about)
 
 
-def granted_tools() -> ToolSource:
+def granted_tools() -> "ToolSource":  # noqa: UP037 - for `inspect.signature`
     """Return `Assistant` tools for what the agent was granted, like the built-in assistant's.
 
     Each run gets only the tools that the task's sender may use too.

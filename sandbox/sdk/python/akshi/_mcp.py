@@ -30,7 +30,7 @@ class mcp:
         return ToolAnswer(answer["content"], answer.get("isError", False), structured)
 
     @staticmethod
-    def tools(server: str, *names: str) -> ToolSource:
+    def tools(server: str, *names: str) -> "ToolSource":  # noqa: UP037 - for `inspect.signature`
         """Return the tools of a server, or only those in `names`, for an `Assistant`."""
         import akshi_assistant
 
