@@ -39,6 +39,7 @@ def test_virtual_tables_give_no_access_to_forbidden_features(tmp_path) -> None:
     guest.does("CREATE VIRTUAL TABLE f USING fts5(a)")
     guest.is_refused("PRAGMA data_version")
     guest.is_refused("PRAGMA encoding")
+    guest.is_refused("/**/ PRAGMA encoding = 'UTF-16'")
     guest.is_refused("/**/ pragma 'ENCODING' = 'UTF-16'")
     guest.is_refused("SELECT * FROM pragma_encoding", "belongs to the node")
     guest.is_refused("SELECT fts5('x')")

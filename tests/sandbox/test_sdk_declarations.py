@@ -43,6 +43,7 @@ def ask(guest, tmp_path, request):  # noqa: F811
         ("def answer(task): yield 'hi'", "akshi.task.write"),
         ("async def answer(task): yield 'hi'", "akshi.task.write"),
         ("def answer(text: str): pass", "add `@akshi.typed`"),
+        ("def answer(text: str) -> Undefined: pass", "add `@akshi.typed`"),
         ("def answer(query: Query): pass", "add `@akshi.typed`"),
         ("def answer(order: Order): pass", "add `@akshi.typed`"),
         (f"{MODEL}def answer(model: Model): pass", "add `@akshi.typed`"),

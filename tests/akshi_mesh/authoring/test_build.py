@@ -130,6 +130,19 @@ def test_rustc_without_wasi_target_suggests_adding_it(
     assert build.rust(tmp_path) == (str(tmp_path / "cargo"), str(tmp_path / "rustc"))
 
 
+def test_wasi_target_is_looked_up_in_the_projects_toolchain(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """rustup selects a toolchain by the rust-toolchain.toml of the working directory."""
+    project = tmp_path / "project"
+    (project / "lib").mkdir(parents=True)
+    (project / "lib/libstd-0.rlib").touch()
+    tool(tmp_path / "cargo", "")
+    tool(tmp_path / "rustc", "import os; print(os.path.abspath('lib'))")
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert build.rust(project) == (str(tmp_path / "cargo"), str(tmp_path / "rustc"))
+
+
 ROOT = Path(__file__).parents[3]
 
 

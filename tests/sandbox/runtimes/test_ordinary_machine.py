@@ -121,6 +121,14 @@ async def test_node_js_starts_with_less_memory_than_it_reserves_for_code(host, f
 
 
 @needs_system_nodejs
+async def test_node_js_script_starts_with_less_memory_than_it_reserves_for_code(host, folder):
+    script = folder / "agent.js"
+    script.write_text("#!/usr/bin/env node\nconsole.log(6 * 7)\n")
+    script.chmod(0o755)
+    assert await inside(host, folder, "", command=("./agent.js",), memory_mb=256) == "42"
+
+
+@needs_system_nodejs
 async def test_node_js_cannot_use_its_code_reservation_for_data(host, folder):
     command = ("node", "-p", "try { Buffer.alloc(400 << 20, 1).length } catch (e) { e.name }")
     assert await inside(host, folder, "", command=command, memory_mb=256) == "RangeError"
