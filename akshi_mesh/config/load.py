@@ -143,7 +143,7 @@ def load_config(path: Path | None, *, home: Path) -> Config:
     """
     if path is None:
         path = home / FILE_NAME
-        if not path.exists():
+        if _is_missing(path):
             return Config()
     return read_config(
         _read_text(path),
@@ -186,6 +186,15 @@ def placed(written: str, *, base: Path) -> str:
     if name in ("", ".", ".."):
         return os.path.realpath(path)
     return str(Path(os.path.realpath(path.parent)) / name)
+
+
+def _is_missing(path: Path) -> bool:
+    """Unlike `not path.exists()`, return false for a file that may exist but is inaccessible."""
+    try:
+        path.stat()
+    except OSError as failure:
+        return isinstance(failure, FileNotFoundError | NotADirectoryError)
+    return False
 
 
 def _read_text(path: Path) -> str:

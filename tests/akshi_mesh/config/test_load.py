@@ -14,6 +14,7 @@ from akshi_mesh.config.load import DiskFiles, load_config, placed, read_config
 from akshi_mesh.config.model import Config
 from akshi_mesh.config.toml_text import ConfigError, decode_text
 from akshi_mesh.errors import UsageError
+from tests.inaccessible import inaccessible
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -43,6 +44,11 @@ def test_load_config_ignores_the_working_directory(
     assert load_config(None, home=tmp_path / "home").agents == ()
     assert load_config(None, home=tmp_path / "home").source is None
     assert len(load_config(None, home=tmp_path).agents) == 1
+
+
+def test_inaccessible_home_does_not_get_the_defaults(tmp_path: Path) -> None:
+    with inaccessible(tmp_path), pytest.raises(UsageError, match="permission denied"):
+        load_config(None, home=tmp_path)
 
 
 @pytest.mark.parametrize(

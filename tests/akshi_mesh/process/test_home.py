@@ -16,10 +16,10 @@ from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.process.home import SOCKET_PATH_BYTES_MAX, Home, HomeBusy, LockHolder
 from identity.errors import FileExists, KeyFileError
 from identity.files import NODE_KEY, create_node_key
+from tests.inaccessible import inaccessible
 from tests.raising import raises_exactly
 
 pytestmark = pytest.mark.slow("processes")
-NOBODY = 65_534
 
 
 @pytest.fixture
@@ -123,15 +123,8 @@ def test_missing_home_is_reported(tmp_path: Path) -> None:
 
 
 def test_inaccessible_home_is_not_reported_as_missing(home: Home) -> None:
-    user = os.geteuid()
-    home.path.chmod(0)
-    os.seteuid(user or NOBODY)  # root ignores permissions
-    try:
-        with pytest.raises(UsageError, match="permission denied"):
-            home.check()
-    finally:
-        os.seteuid(user)
-        home.path.chmod(0o700)
+    with inaccessible(home.path), pytest.raises(UsageError, match="permission denied"):
+        home.check()
 
 
 def test_invalid_home_is_reported(tmp_path: Path) -> None:
