@@ -93,7 +93,7 @@ def of_cargo() -> list[str]:
     home = cargo_home()
     path = home / ("config" if (home / "config").is_file() else "config.toml")
     try:
-        config = tomllib.loads(path.read_text("utf-8-sig")) if path.is_file() else {}
+        config = tomllib.loads(path.read_text("utf-8-sig"))
         sources = config.get("source", {})
         name = "crates-io"
         for _ in range(_REPLACEMENTS_MAX):
@@ -105,6 +105,8 @@ def of_cargo() -> list[str]:
             or os.environ.get(f"CARGO_REGISTRIES_{name.upper().replace('-', '_')}_INDEX")
             or config.get("registries", {}).get(name, {}).get("index")
         )
+    except FileNotFoundError:
+        return [CRATES_IO]
     except (OSError, ValueError, AttributeError, TypeError) as failure:
         raise UnusableSettings(f"could not read {path} ({type(failure).__name__})") from failure
     if not index.startswith("sparse+"):
@@ -126,7 +128,9 @@ def of_maven() -> list[str]:
     mirrors: list[tuple[set[str], str]] = []
     for path in (Path.home() / ".m2/settings.xml", installed / "conf/settings.xml"):
         try:
-            mirrors += _mirrors(path) if path.is_file() else []
+            mirrors += _mirrors(path)
+        except FileNotFoundError:
+            continue
         except (OSError, ValueError, ElementTree.ParseError) as failure:
             raise UnusableSettings(f"could not read {path} ({type(failure).__name__})") from failure
     exact = [url for names, url in mirrors if names == {"central"}]

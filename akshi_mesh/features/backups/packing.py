@@ -337,7 +337,7 @@ def _add_agents(home: Home, config: Config, snapshot: HomeSnapshot, edit: Config
         visible_name = f"_{path.name}" if folders.is_skipped(path.name) else path.name
         program_name = f"{PROGRAMS}/{spec.name}/{visible_name}"
         if not path.exists():
-            snapshot.leave_out(f"agent {spec.name}: {path} does not exist")
+            snapshot.leave_out(f"agent {spec.name}: {path} does not exist, or is inaccessible")
         elif spec.command:  # native agents cannot run inside a home, so keep the original path
             edit.set((*edit.agent(spec.name), "source"), str(path))
             files += _code_files(spec, program_name)

@@ -12,6 +12,7 @@ from akshi_mesh.process import indexes, installer_settings
 from akshi_mesh.process.indexes import find_indexes
 from tests import nodejs
 from tests.akshi_mesh.http.world import answer
+from tests.inaccessible import inaccessible
 from tests.sandbox.runtimes.package_index import package_index
 
 pytestmark = pytest.mark.slow("processes")
@@ -144,3 +145,13 @@ def test_unusable_installer_settings_do_not_fall_back_to_public_index(
     assert found.rules == []
     for installer, note in zip(("cargo", "mvn", "go"), found.notes[2:], strict=True):
         assert note.startswith(f"the agent gets no index for {installer}: ")
+
+
+@pytest.mark.parametrize(
+    ("folder", "read"),
+    [(".cargo", installer_settings.of_cargo), (".m2", installer_settings.of_maven)],
+)
+def test_inaccessible_settings_do_not_fall_back_to_public_index(owner, monkeypatch, folder, read):
+    monkeypatch.setattr(installer_settings, "find_installer", lambda name: f"/opt/bin/{name}")
+    with inaccessible(owner / folder), pytest.raises(installer_settings.UnusableSettings):
+        read()
