@@ -19,8 +19,10 @@ from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.streams.frames import DATA_BYTES_MAX, StreamFrame, pack_frame
-from akshi_mesh.transport.wire import STREAM
+from akshi_mesh.transport.wire import HELLO, STREAM
 from identity.keys import Did
+from sync.messages import pack_hello
+from sync.support import FEATURE_NAMES, RELEASE
 from testnet.broker import running_broker
 from testnet.processes import NodeProcess, running_nodes
 from tests import coding
@@ -207,6 +209,8 @@ async def flood(server, while_flooding):
             await trio.to_thread.run_sync(while_flooding)
             await trio.sleep(0.1)
 
+    hello = pack_hello(bytes(16), RELEASE, FEATURE_NAMES)  # without one, it gets no link
+    peer.sink.on_up = lambda _: peer.links.send(key, HELLO, hello)
     peer.links.streams.handle_message = note_reason
     async with trio.open_nursery() as nursery:
         await nursery.start(partial(peer.links.run, listen=None))
