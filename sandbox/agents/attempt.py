@@ -601,6 +601,7 @@ class Attempt:
         if is_decision:
             self._require_may_decide()
             self.context.steps.require_may_decide()
+            self._refuse_if_restored(step.request.number)
         if self._report is not None:
             request = step.request
             target = f"{request.function.name} {step.verdict.target.partition('?')[0]}"
@@ -649,6 +650,19 @@ class Attempt:
                 "owner writes decision = true under its [agents.approval]"
             )
             raise ActFailed(FaultCode.NOT_ALLOWED, why)
+
+    def _refuse_if_restored(self, number: int) -> None:
+        """Keep a task from acting again on a decision that was made after the node's backup.
+
+        For an agent with a database, the grant's `retry` decides instead (`postgres_access.py`).
+        """
+        memory = self._ports.memory
+        if self.agent_context.spec.postgres or not memory.may_have_run(self.task.id):
+            return
+        with memory.transaction():
+            memory.set_in_doubt(self.task.id, number, is_in_doubt=True)
+        why = "the node was restored from a backup, so the task may have been approved already"
+        raise ActFailed(FaultCode.UNKNOWN, why)
 
     async def _with_whole_prompt(self, question: Question, call: AskModel) -> Question:
         """Attach the text of a prompt that `question` only summarizes, unless it has a secret."""

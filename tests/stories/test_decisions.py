@@ -1,10 +1,11 @@
 """Orders wait for a person's decision on a real node, across crashes and changes."""
 
 import random
+import shutil
 
 import pytest
 
-from akshi_mesh.client import NotCompleted, Rejected
+from akshi_mesh.client import NotCompleted, OutcomeUnknown, Rejected
 from akshi_mesh.features.approvals import operations as approvals
 from tests.promises import world
 from tests.promises.world import WAIT_S, wait_until
@@ -69,6 +70,39 @@ def test_decision_keeps_its_id_through_a_crash_and_new_code_and_settings(supplie
     supplier.must("approvals", "approve", before["id"], "--note", "by Friday")
     task = supplier.process.client.task(task_id)
     assert task.result(wait_s=WAIT_S) == "booked PO-1 (1) by Friday"
+
+
+@pytest.mark.parametrize("tier", ["1", pytest.param("2", marks=needs_jail)])
+def test_restored_node_books_no_order_that_may_have_been_approved(tmp_path, monkeypatch, tier):
+    (passphrase := tmp_path / "passphrase").write_text("correct horse")
+    passphrase.chmod(0o600)
+    with world.directory() as at, world.running(node := world.node(at, "supplier")):
+
+        def with_passphrase(command):
+            with monkeypatch.context() as patch:
+                patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
+                node.must(command, str(tmp_path / "backup"))
+
+        (at / "code").mkdir()
+        (at / "code/orders.py").write_text(ORDERS)
+        node.must("agents", "add", str(at / "code/orders.py"), "--tier", tier, "--no-trial")
+        task_ids = [node.process.client.send("self/orders", text).id for text in ("PO-1", "PO-2")]
+        first, _ = pending(node, 2)
+        with_passphrase("backup")
+        node.process.kill()
+        shutil.rmtree(node.home)
+        with_passphrase("restore")
+        node.start(listen=node.address)
+
+        node.must("approvals", "approve", first["id"])
+        node.must("task", "resume", "--all")
+        for task_id in task_ids:
+            with pytest.raises(OutcomeUnknown, match="restored from a backup"):
+                node.process.client.task(task_id).result(wait_s=WAIT_S)
+        pending(node, 0)
+        fresh = node.process.client.send("self/orders", "PO-3")
+        node.must("approvals", "approve", pending(node, 1)[0]["id"])
+        assert fresh.result(wait_s=WAIT_S) == "booked PO-3 (1)"
 
 
 def test_packaged_agent_may_ask_once_its_owner_agrees(supplier):
