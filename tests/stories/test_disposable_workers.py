@@ -90,4 +90,6 @@ def test_package_gets_more_memory_only_within_the_members_ceiling(fleet):
     fleet.deploy("8", source, limits=WantedLimits(memory_mb=256))
     assert ended(fleet, send(fleet, "hi"))["text"] == "60000000"
     fleet.deploy("9", source)
+    assert ended(fleet, send(fleet, "hi"))["text"] == "60000000"
+    fleet.deploy("10", source, limits=WantedLimits(memory_mb=64))
     assert "out of memory" in ended(fleet, send(fleet, "hi"))["why"]
