@@ -17,8 +17,8 @@ In addition, a key is *held* if no admission may give it more trust until the ow
 `GroupState.held` stores such keys, and `_held_by_descent` finds those held because of a sponsor.
 """
 
-from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
@@ -65,6 +65,19 @@ class GroupEntries:
         self.names = LocalNames(self.state, self.trust, self.me, self.reserved_names)
         self._applied_removals: set[bytes] = set()
         self._reported_removals = self.state.removed
+        self._sponsors: list[bytes] = []
+
+    @contextmanager
+    def joining_through(self, sponsor: bytes) -> Iterator[None]:
+        """Keep the entry of `sponsor` for as long as the group lists it.
+
+        A device may learn that it was dropped while it is joining again, and needs that link.
+        """
+        self._sponsors.append(sponsor)
+        try:
+            yield
+        finally:
+            self._sponsors.remove(sponsor)
 
     def apply(self, *, is_joining: bool = False) -> None:
         """Make the trust store match the device group's membership, and save the group.
@@ -218,8 +231,10 @@ class GroupEntries:
         known = self.state.known
         admitted = self.state.admitted_keys()
         removed_or_dropped = set(self.state.removed - self._reported_removals)
+        listed = self.state.group.members() if self.state.group else {}
+        kept = {*members, *(key for key in self._sponsors if key in listed)}
         for key, device in list(known.items()):
-            if not device.ended_ms and key not in members:
+            if not device.ended_ms and key not in kept:
                 entry = self.trust.store.get(key)
                 name = (entry and entry.petname) or device.name
                 self._hold_if_restricted(device)

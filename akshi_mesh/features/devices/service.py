@@ -283,11 +283,13 @@ class DevicesService:
         name = self._node.name_of(sponsor)
         self._node.links.need(sponsor)
         try:
-            with trio.fail_after(JOIN_S):
+            with trio.fail_after(JOIN_S), self.entries.joining_through(sponsor):
                 joined = await self.exchange.join(sponsor, group_id)
         except trio.TooSlowError:
             why = f"{name} did not admit this device within {JOIN_S:g} s"
             raise PeerSilent(why, hint="check that it is running, and try again") from None
+        finally:
+            self.changed.notify()  # a failed join may leave the sponsor's entry to delete
         if joined is None:
             hint = f"{RunOn.OTHER_MACHINE} akshi-node devices add NAME --paired"
             if self._state.members():

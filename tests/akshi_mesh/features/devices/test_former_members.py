@@ -29,6 +29,20 @@ def test_only_a_recently_dropped_device_may_connect_for_the_roster(server):
     assert not dropped.is_owed(key("nas"))
 
 
+@pytest.mark.parametrize(("sponsor", "kept"), [("server", True), ("laptop", False), ("tv", False)])
+def test_dropped_device_keeps_only_a_member_as_its_sponsor_and_only_while_it_joins(sponsor, kept):
+    nas = Member("nas")
+    group = new_group("server", "laptop", "desktop")
+    for name in ("nas", "tv"):
+        assert group.add(admission(group, "laptop", name))
+    with nas.join(group).entries.joining_through(key(sponsor)):
+        nas.receive(removal, "laptop")
+        trusted = [name for name in ("server", "laptop", "desktop", "tv") if nas.entry(name)]
+        assert trusted == [sponsor][:kept]
+    nas.entries.apply()
+    assert nas.entry(sponsor) is None
+
+
 @pytest.mark.parametrize(("asker", "is_answered"), [("desktop", True), ("rented", False)])
 def test_only_an_own_device_gets_a_review(server, asker, is_answered):
     sent = []
