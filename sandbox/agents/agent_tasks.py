@@ -523,7 +523,7 @@ class AgentTasks:
     def _close(self, session: WorkerSession[Attempt], outcome: Outcome, task: TaskRun) -> None:
         # An interrupted or parked task gets another attempt, which still needs its approval
         # request.
-        if session.attempt.has_asked and not isinstance(
+        if session.attempt.approval_requests.has_asked and not isinstance(
             outcome, AttemptInterrupted | AttemptParked
         ):
             self._audit.withdraw(task)

@@ -11,7 +11,6 @@ limits on calls and stored bytes.
 """
 
 import contextlib
-import hashlib
 import math
 from collections.abc import Callable
 from dataclasses import replace
@@ -24,17 +23,16 @@ import trio
 from identity.trust import Capability
 from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.answers import WaitMark
+from sandbox.agents.approval_requests import ApprovalRequests
 from sandbox.agents.frames import take_batch
 from sandbox.agents.lasting_calls import MISMATCH
 from sandbox.agents.open_call import OpenHostCall
 from sandbox.agents.task_context import MS_PER_MIB, TaskContext
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
-from sandbox.agents.unsent_calls import UnsentCalls
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities import s3_fetch
 from sandbox.capabilities.base import AGENT_LEFT, Effect, Unreadable, WaitTerms
 from sandbox.capabilities.durable_steps import BeginStep
-from sandbox.capabilities.inference.ask_model import AskModel
 from sandbox.capabilities.records import PlannedCall, UpdateRecords
 from sandbox.capabilities.task import Next
 from sandbox.errors import (
@@ -88,21 +86,13 @@ from sandbox.pacing.spans import SpanKind
 from sandbox.pacing.threads import in_thread
 from sandbox.ports import RememberedAnswer, TaskRun
 from sandbox.rules.approvals import (
-    DECISION,
-    SHOWN_BYTES_MAX,
-    ApprovalDenied,
     Approved,
-    Decision,
-    Question,
-    TimedOut,
 )
-from sandbox.rules.labels import Egress, remedy
 
 log = structlog.get_logger()
 CALLS_PER_TASK_MAX = 100_000
 KEPT_BYTES_MAX = 16 << 20  # stored call results per task
 _INLINE_BYTES_MAX = 256 << 10  # hashing a larger call would hold the event loop for over 1 ms
-_EXPIRY_SLACK_S = 2.0  # lets an approval request report its own expiry first
 # Retries for storing a result. They take about an hour, during which the task keeps its worker.
 DISK_TRIES_MAX = 1_000
 _DISK_BACKOFF = Backoff(0.1, 4.0, jitter=0)
@@ -119,7 +109,6 @@ class Attempt:
     def __init__(self, agent_context: AgentContext, task: TaskRun, module_cid: str = "") -> None:
         self.agent_context = agent_context
         self.task = task
-        self.has_asked = False  # if set, pending approval requests are withdrawn when the task ends
         self.context = TaskContext(agent_context, task)
         self.context.module_cid = module_cid or agent_context.module_cid
         # The calls for the trace. None if they grow too large, or for a native agent, which cannot
@@ -139,6 +128,7 @@ class Attempt:
         self.check_data: Callable[[], Fault | None] | None = None  # set by `DataGuard`
         consumers = self._ports.consumers
         self._report = None if consumers is None else consumers.report_of(task.id)
+        self.approval_requests = ApprovalRequests(self.context, self._report)
 
     @property
     def deadline_s(self) -> float:
@@ -437,7 +427,7 @@ class Attempt:
                 reply = refused = None
                 try:
                     if isinstance(step, Ask):
-                        reply = await self._ask(step, call)
+                        reply = await self.approval_requests.ask(step, call)
                         await call.wait_admitted()
                         if isinstance(reply, Approved) and isinstance(request.call, PlannedCall):
                             await call.prepare()  # the record may have changed meanwhile
@@ -591,109 +581,6 @@ class Attempt:
         self._priced.add(step.request.number)
         self.context.calls[step.request.number].reserved = cost.money
 
-    async def _ask(self, step: Ask, call: OpenHostCall) -> Decision:
-        if self._ports.approvals is None:
-            raise ActFailed(
-                FaultCode.UNAVAILABLE,
-                "the call needs approval, but approvals are unavailable on this node",
-            )
-        is_decision = step.request.function.name == DECISION
-        if is_decision:
-            self._require_may_decide()
-            self.context.steps.require_may_decide()
-            self._refuse_if_restored(step.request.number)
-        if self._report is not None:
-            request = step.request
-            target = f"{request.function.name} {step.verdict.target.partition('?')[0]}"
-            digest = request.hash if is_decision else hashlib.sha256(target.encode()).digest()
-            if not self._report.may_ask(request.number, request=request.hash, target=digest):
-                return ApprovalDenied("the call was already denied for this batch of entries")
-        self.has_asked = True
-        with self.agent_context.share:
-            state = self.context.state(step.request)
-            question = self.context.question(step.request, step.verdict, state)
-        await self.agent_context.share.settle()
-        await self._require_displayable(question, state.exit)
-        if isinstance(step.request.call, AskModel):
-            question = await self._with_whole_prompt(question, step.request.call)
-        if self.context.agent.is_native or is_decision:
-            # The request belongs to this call's number, which no other call may get after a crash.
-            await self.context.store_earlier_answers()
-            with self.context.storing([call]):
-                pass
-        approvals = self._ports.approvals
-        keys = (question.subject.nonce,)
-        waiting = WaitTerms(
-            "a person's approval", keys, is_long=True, is_open_ended=is_decision, is_for_person=True
-        )
-
-        async def ask() -> Decision:
-            # No checkpoint may come between these two lines. A task that is parked before it has
-            # made its request, or has read an answer that is already there, would never be woken.
-            with call.parkable(waiting):
-                return await approvals.ask(question)
-
-        if call.caller is None:
-            answer = call.waited(ask())
-        else:
-            answer = call.waited(UnsentCalls(self.context).ask(question, call.caller, ask))
-        with trio.move_on_after(max(0.0, call.left_s()) + _EXPIRY_SLACK_S):
-            return await call.wait_with_clock_paused(answer)
-        return TimedOut()
-
-    def _require_may_decide(self) -> None:
-        """Keep someone else's code from showing its text to operators, until the owner agrees."""
-        spec = self.agent_context.spec
-        if spec.decision_quorum is None and self.agent_context.host_context.is_packaged(spec.path):
-            why = (
-                f"{spec.name} comes from a package, so it may not ask for decisions until its "
-                "owner writes decision = true under its [agents.approval]"
-            )
-            raise ActFailed(FaultCode.NOT_ALLOWED, why)
-
-    def _refuse_if_restored(self, number: int) -> None:
-        """Keep a task from acting again on a decision that was made after the node's backup.
-
-        For an agent with a database, the grant's `retry` decides instead (`postgres_access.py`).
-        """
-        memory = self._ports.memory
-        if self.agent_context.spec.postgres or not memory.may_have_run(self.task.id):
-            return
-        with memory.transaction():
-            memory.set_in_doubt(self.task.id, number, is_in_doubt=True)
-        why = "the node was restored from a backup, so the task may have been approved already"
-        raise ActFailed(FaultCode.UNKNOWN, why)
-
-    async def _with_whole_prompt(self, question: Question, call: AskModel) -> Question:
-        """Attach the text of a prompt that `question` only summarizes, unless it has a secret."""
-        is_long = bool(call.shown)
-        whole = await trio.to_thread.run_sync(call.unabridged) if is_long else call.unabridged()
-        secrets = self._ports.secrets
-        if whole and secrets and await secrets.leaks(self.task.agent, whole, are_sent=False):
-            return question
-        return replace(question, unabridged=whole)
-
-    async def _require_displayable(self, question: Question, exit: Egress) -> None:
-        """Raise ActFailed if an approval request is too long to display, or contains a secret.
-
-        Guessable passwords are not reported, because the refusal would confirm an agent's guess.
-        """
-        size = len(question.request)
-        if size > SHOWN_BYTES_MAX:
-            why = (
-                f"the request is too large to show for approval: {size} bytes, at most "
-                f"{SHOWN_BYTES_MAX}"
-            )
-            raise ActFailed(FaultCode.INVALID, why + (remedy(exit) if question.objection else ""))
-        secrets = self._ports.secrets
-        if secrets and await secrets.leaks(
-            question.subject.agent, question.request, are_sent=False
-        ):
-            # Approval requests are displayed, stored, and sent to operators on other nodes.
-            raise ActFailed(
-                FaultCode.NOT_ALLOWED, "the request contains one of this node's secrets"
-            )
-
     def _settle(self, step: Settle) -> None:
         spend = self._ports.spend
         number = step.request.number
@@ -721,7 +608,7 @@ class Attempt:
         found = self._answers.recall(call.request, is_started=call.is_started)
         if isinstance(found, WaitMark):
             call.continue_from(found)
-            self.has_asked |= self._ports.approvals is not None
+            self.approval_requests.has_asked |= self._ports.approvals is not None
             return None
         if found and found.request_hash != call.request.hash and self.context.agent.uses_runner:
             raise Nondeterministic(number, why=MISMATCH)

@@ -42,7 +42,7 @@ SCHEMA: Final = (
 )
 NEVER_MS: Final = (1 << 63) - 1
 _WOKEN_MS: Final = 0
-# What a task that is parked for an approval waits for, as `sandbox/agents/attempt.py` words it.
+# What a task that is parked for an approval waits for, as `approval_requests.py` words it.
 FOR_APPROVAL: Final = "a person's approval"
 
 

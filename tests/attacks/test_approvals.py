@@ -381,7 +381,8 @@ async def test_long_approval_request_is_shown_in_full_or_refused(setup: Approval
 def give_secrets(guest: Guest, secrets: SecretWorld) -> None:
     """Make the values of `secrets` known to the guest's node."""
     host_context = guest._attempt.agent_context.host_context
-    host_context.ports = guest._attempt._ports = replace(host_context.ports, secrets=secrets.broker)
+    host_context.ports = replace(host_context.ports, secrets=secrets.broker)
+    guest._attempt._ports = guest._attempt.context.ports = host_context.ports
 
 
 async def test_call_containing_secret_creates_no_approval_request(

@@ -350,7 +350,7 @@ class ModelClients:
         finally:
             self._asked.notify()
             approvals = self.ports.approvals
-            if attempt.has_asked and approvals is not None:
+            if attempt.approval_requests.has_asked and approvals is not None:
                 self._write(partial(approvals.withdraw, attempt.task.id, CLIENT_LEFT))
         assert answer is not None, "only a cancellation skips it"
         return answer
