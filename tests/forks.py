@@ -78,6 +78,19 @@ def _server(kind: str) -> ForkServer:
     return ForkServer([sys.executable, "-I", "-m", "tests.forks", kind])
 
 
+def reserve_default_client_port() -> socket.socket:
+    """Replace the default port of `[clients]`, so that parallel tests do not compete for it."""
+    from akshi_mesh.features.client.config import PORT_DEFAULT, ClientsConfig
+
+    reserved = socket.socket()  # it never listens, so a node can, with SO_REUSEADDR
+    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reserved.bind(("127.0.0.1", 0))
+    defaults = list(ClientsConfig.__init__.__defaults__)
+    defaults[defaults.index(PORT_DEFAULT)] = reserved.getsockname()[1]
+    ClientsConfig.__init__.__defaults__ = tuple(defaults)
+    return reserved
+
+
 def main() -> int:
     """Load a zygote or a node, and serve the tests."""
     if sys.argv[1] == "zygote":
@@ -90,7 +103,8 @@ def main() -> int:
     preloaded.load_node()
     shared_work = preloaded.SharedWork()
     patient.extend_shutdown_timeout()
-    words = serve()
+    with reserve_default_client_port():  # only the forks leave this block
+        words = serve()
     shared_work.use_runtime()
     match words:
         case ["-I", "-m", "akshi_mesh", *arguments] | ["-m", "akshi_mesh", *arguments]:

@@ -60,8 +60,7 @@ def this_moment() -> str:
 def test_one_command_at_the_top_undoes_a_laptop_whose_depot_is_offline():
     with world.directory() as path:
         hq, north, south, n1 = nodes = [
-            world.node(path, name, world.FREE_CLIENT_PORT)
-            for name in ("hq", "north", "south", "n1")
+            world.node(path, name) for name in ("hq", "north", "south", "n1")
         ]
         with world.running(*nodes):
             for parent, child in ((hq, north), (hq, south), (north, n1)):
@@ -111,8 +110,7 @@ def test_one_command_at_the_top_undoes_a_laptop_whose_depot_is_offline():
 def test_each_depot_gets_everything_back_from_a_stolen_top(monkeypatch):
     with world.directory() as path:
         hq, north, south, n1 = nodes = [
-            world.node(path, name, world.FREE_CLIENT_PORT)
-            for name in ("hq", "north", "south", "n1")
+            world.node(path, name) for name in ("hq", "north", "south", "n1")
         ]
         photos = {node.name: new_photo(path / f"{node.name}.jpg") for node in nodes}
         everything = {node.name: 1 for node in nodes}

@@ -46,7 +46,6 @@ ALL_CAPABILITIES = (
     "spend",
 )
 JSON_LOGS = '[telemetry]\nlog_format = "json"\n'
-FREE_CLIENT_PORT = "[clients]\nport = 0\n"  # tests run in parallel, so none may use the default
 LOG_LINES = 20_000  # tests search the log, so keep more lines than a terminal would
 WAIT_S = 120.0  # a generous timeout, so that a busy machine does not fail tests
 ANSWER_S = 300.0  # agents have a low CPU priority, so other tests can slow them down tenfold

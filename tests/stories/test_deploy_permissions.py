@@ -23,6 +23,8 @@ from tests.promises import world
 
 pytestmark = pytest.mark.slow
 
+FREE_PORT = "[clients]\nport = 0\n"
+
 
 @pytest.fixture(scope="module")
 def nodes():
@@ -277,10 +279,7 @@ def test_deployment_approval_is_notified_and_client_token_cannot_grant_it(tmp_pa
     with HTTPServer(("127.0.0.1", 0), Webhook) as server, world.directory() as parent:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         notify = f'[notify]\nwebhook = "http://127.0.0.1:{server.server_port}/"\n'
-        ann, bob = (
-            world.node(parent, "ann"),
-            world.node(parent, "bob", notify + world.FREE_CLIENT_PORT),
-        )
+        ann, bob = world.node(parent, "ann"), world.node(parent, "bob", notify + FREE_PORT)
         try:
             with world.running(ann, bob):
                 bob.trust(ann, address=False)

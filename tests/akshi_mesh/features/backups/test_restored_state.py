@@ -66,7 +66,7 @@ def test_restored_token_works_only_once_it_is_confirmed(directory, run, keeps_to
             return False
         return True
 
-    old = world.node(directory, "old", world.FREE_CLIENT_PORT)
+    old = world.node(directory, "old")
     with world.running(old):
         tokens = {}
         for name in ("app", "removed"):
