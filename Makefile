@@ -13,7 +13,7 @@ GUEST_PACKAGES := busybox cpio e2fsprogs mmdebstrap openssh-client qemu-system-a
 
 .DEFAULT_GOAL := setup
 .PHONY: help setup install demo quick test format docs dev lint typecheck reference docs-serve lock clean
-.PHONY: test-all test-ci test-unit test-processes test-stories test-releases test-frameworks test-libraries
+.PHONY: test-all test-ci test-unit test-processes test-stories test-extended test-releases test-frameworks test-libraries
 .PHONY: test-recipes test-conformance test-microvm test-nat test-vms test-nightly simulate verify
 .PHONY: test-native-libraries test-services test-month test-photos test-soak test-whisper test-libreoffice coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
 
@@ -108,6 +108,10 @@ test-processes: $(DEV) ## run the tests that start a process or compute for many
 test-stories: $(DEV) ## run the end-to-end tests with the manual, browsers, brokers and models
 	$(PYTEST_ALL) -n auto --slow stories
 
+# A whole .ci/run leaves these out, to stay within an hour on two cores.
+test-extended: $(DEV) ## run the long stories: opencode, messengers, labels, slow links and seeds
+	$(PYTEST_ALL) -n auto --slow extended
+
 # The releases and their pages come from the git history.
 test-releases: $(DEV) ## run the previous release's pages and nodes against this one, and upgrade older homes
 	$(PYTEST_ALL) -n 2 --slow releases
@@ -119,7 +123,7 @@ test-frameworks: test-libraries test-recipes ## test third-party frameworks and 
 test-libraries: $(DEV) $(FRAMEWORKS) $(STRANDS)
 	$(BIN)/python -m pytest --slow frameworks
 
-# Each coding agent downloads up to 400 MB, so CI runs only opencode, in test-stories.
+# Each coding agent downloads up to 400 MB, so test-extended runs only opencode.
 test-recipes: $(DEV) nodejs ripgrep
 	$(BIN)/python -m pytest --slow recipes
 

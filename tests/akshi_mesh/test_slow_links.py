@@ -10,7 +10,7 @@ from testnet.workload import LinkShape, Workload
 from tests.akshi_mesh.link_sweep import LAN, sweep
 from tests.akshi_mesh.linked_engines import Spins, running, wait_delivered
 
-pytestmark = pytest.mark.slow("long", first=True)
+pytestmark = pytest.mark.slow("extended", first=True)
 
 KEYS = Workload(0).keys(3)
 

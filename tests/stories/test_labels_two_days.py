@@ -27,7 +27,7 @@ from tests.stories import two_days
 from tests.stories.own_devices import browser, joined
 from tests.stories.two_days import DAY_1, DAY_2, edit, fetch, read, send, write
 
-pytestmark = [pytest.mark.slow, official.needs_servers]
+pytestmark = [pytest.mark.slow("extended"), official.needs_servers]
 
 SERVER = Path(__file__).with_name("day_server.py")
 PAGE = "https://evil.example/news"

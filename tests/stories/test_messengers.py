@@ -6,7 +6,7 @@ from tests.akshi_mesh.assistant.channels.mail_servers import needs_dovecot
 from tests.stories import messengers, restored_deltachat
 from tests.testnet.namespaces import in_namespaces
 
-pytestmark = [pytest.mark.slow(first=True), needs_dovecot]
+pytestmark = [pytest.mark.slow("extended", first=True), needs_dovecot]
 
 
 def test_phone_pairs_asks_approves_exchanges_files_and_gets_a_reminder():

@@ -26,7 +26,7 @@ from tests.stories.phone import (
     tap_link,
 )
 
-pytestmark = [pytest.mark.slow(first=True), pytest.mark.timeout(1_800)]
+pytestmark = [pytest.mark.slow("extended", first=True), pytest.mark.timeout(1_800)]
 
 # ruff: noqa: F811 - fixtures of another file
 

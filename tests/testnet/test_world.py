@@ -13,7 +13,7 @@ from testnet.world.oracle import Oracle
 from testnet.world.site import NEWS
 from testnet.world.world import RunReport, World
 
-pytestmark = pytest.mark.slow(first=True)
+pytestmark = pytest.mark.slow("extended", first=True)
 
 NODES = 3
 # One seed for each kind of fault. `make simulate` runs more seeds, with five nodes.

@@ -14,7 +14,7 @@ from tests.akshi_mesh.assistant.channels.world import CLERK, CONFIG, pair
 from tests.promises import world
 from tests.testnet.namespaces import in_namespaces
 
-pytestmark = pytest.mark.slow(first=True)
+pytestmark = pytest.mark.slow("extended", first=True)
 SEED = 73_001
 
 
