@@ -202,7 +202,7 @@ coverage: $(DEV) ## require full branch coverage of the authorization code
 mutation: $(DEV) ## mutate the authorization code, or the files in ONLY, and require a test to fail
 	$(BIN)/python -m tests.mutation $(ONLY) --jobs $(JOBS) --tests $(TESTS)
 
-bench: $(DEV) ## measure speed and memory
+bench: $(DEV) $(NATS_NEWEST) ## measure speed and memory
 	$(BIN)/python -m bench --json
 
 # Needs root, micromamba and an idle machine, and downloads 12 GB. The node and Ollama run in a network

@@ -27,10 +27,12 @@ from akshi_mesh.transport.authenticator import SCHEMA as TIMESTAMPS_SCHEMA
 from akshi_mesh.transport.authenticator import HandshakeTimestamps
 from akshi_mesh.transport.dialer import load_transports
 from akshi_mesh.transport.links import Links
-from akshi_mesh.transport.wire import ENVELOPE
+from akshi_mesh.transport.wire import ENVELOPE, HELLO
 from identity.envelope import NETWORK, Author, Kind
 from identity.keys import SigningKey
+from sync.messages import pack_hello
 from sync.storage.database import Database
+from sync.support import FEATURE_NAMES, RELEASE
 from sync.tasks.messages import Disposition, Receipt, ReceiptBody
 
 ANYWHERE = Address("127.0.0.1", 0)
@@ -176,7 +178,12 @@ async def _serve(trusted: bytes, flood: int, directory: Path) -> None:
                 is_sent = links.send(peer, kind, body)
                 assert is_sent, "the send queue cannot be full with only one message in flight"
 
+        def greet(peer: bytes) -> None:
+            links.send(peer, HELLO, pack_hello(bytes(16), RELEASE, FEATURE_NAMES))
+
         sink.on_message = answer
+        if flood:  # the receiver is a whole node, which accepts no link without a HELLO
+            sink.on_up = greet
         (bare,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, _echo, [bare])
         ports = {"link": address.port, "bare": bare.socket.getsockname()[1]}
