@@ -22,6 +22,8 @@ UNLISTED_POM = """<project><modelVersion>4.0.0</modelVersion><artifactId>cart</a
 </repositories></project>"""
 FILES = {
     "rust/Cargo.toml": '[package]\nname = "cart"\nversion = "1.0.0"\n[dependencies]\nitoa = "1"\n',
+    # The first `cc` on the PATH may be a wrapper for a compiler that the jail cannot see.
+    "rust/.cargo/config.toml": '[build]\nrustflags = ["-C", "linker=/usr/bin/cc"]\n',
     "rust/src/main.rs": "fn main() { itoa::Buffer::new().format(42); }",
     "go/go.mod": "module cart\ngo 1.19\nrequire golang.org/x/sync v0.7.0\n",
     "go/cart.go": 'package cart\nimport "golang.org/x/sync/errgroup"\nvar Group errgroup.Group\n',
