@@ -1,4 +1,4 @@
-"""Ask a person to approve an attempt's host calls and decisions."""
+"""Ask an operator to approve an attempt's host calls and decisions."""
 
 import hashlib
 from dataclasses import replace
