@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+import sys
 import time
 from functools import partial
 
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.slow("libraries")
 GUIDE = (installs.ROOT / "docs/howto/code-to-data.md").read_text()
 CONNECT, DEPLOY, REVIEW, MOUNT, ASK, STOP = re.findall(r"```sh\n(.*?)```", GUIDE, re.S)
 CLINICS = ("north", "south", "west")
-OTHER_PYTHON = "3.14"
+OTHER_PYTHON = "3.15" if sys.version_info < (3, 15) else "3.14"
 SOUTH_OFF_IN_ROUND_3 = """
 import itertools, runpy, subprocess
 from akshi_mesh.client import Client

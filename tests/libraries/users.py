@@ -28,7 +28,8 @@ class User:
         self.environment = {
             **{key: value for key, value in os.environ.items() if key.startswith(inherited)},
             "HOME": str(self.home),
-            "PATH": f"{self.home}/.local/bin:/usr/bin:/bin",
+            # The user has installed a supported Python; the system's may be too old.
+            "PATH": f"{self.home}/.local/bin:{Path(BASE_PYTHON).parent}:/usr/bin:/bin",
             "LANG": "C.UTF-8",
         }
 

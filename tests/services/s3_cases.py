@@ -4,6 +4,7 @@ import io
 import json
 import os
 import random
+import ssl
 import urllib.error
 import urllib.request
 
@@ -163,7 +164,10 @@ def presigned(folder):
     _put(f"{folder}a")
     client = boto3.client("s3", config=Config(signature_version="s3v4"))
     url = client.generate_presigned_url("get_object", {"Bucket": BUCKET, "Key": f"{folder}a"})
-    return urllib.request.urlopen(url).read().decode()
+    # Like many private CAs, the test's lacks the extensions that strict verification requires.
+    context = ssl.create_default_context()
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return urllib.request.urlopen(url, context=context).read().decode()
 
 
 def stored_secret(_folder):
