@@ -544,8 +544,8 @@ class Approval(Record):
             it cannot be approved, because no one can review it in full.
         request_bytes: The untruncated length of the request.
         changed_ms: The time of the latest change.
-        why: The reason for a withdrawal. Records from release 0.3 have no `objection`, `always` or
-            `is_public`, and keep all of their explanations in this field.
+        why: The reason for a withdrawal, or a pending request's warning. Records from release 0.3
+            have no `objection`, `always` or `is_public`, and keep all explanations in this field.
         objection: Why the data that the task has read makes approval necessary, or None.
         always: What the "always allow" rule covers, if the user created one when answering.
         is_public: The task has read no private data, so notifications may quote the request.

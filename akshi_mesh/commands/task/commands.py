@@ -614,6 +614,8 @@ def resume(
 ) -> None:
     """Resume a task that was interrupted by a stop or a crash.
 
+    After a restore, the task may repeat what it did since the backup.
+
     Example: akshi-node task resume 9b1c02de
     """
     if (task_id is None) != (every or agent is not None):

@@ -21,7 +21,7 @@ import trio
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.approvals import queue, quotas
 from akshi_mesh.features.approvals.long_prompts import PromptFiles
-from akshi_mesh.features.approvals.reasons import why_of
+from akshi_mesh.features.approvals.reasons import MAY_REPEAT, why_of
 from akshi_mesh.features.approvals.store import THROTTLE_MS, ApprovalStore, no_approval
 from akshi_mesh.process.machine_clock import settled
 from akshi_mesh.storage.audit_log import refuse_without_storage
@@ -88,6 +88,7 @@ class LocalApprovals:
     wake: Callable[[bytes], None] = lambda _: None  # `ParkedTasks.wake`, keyed by a call's nonce
     is_owner: Callable[[str], bool] = lambda _: False  # this node, or a device that votes for it
     prompts: PromptFiles | None = None  # stores the prompts that requests only summarize
+    may_have_run: Callable[[bytes], bool] = lambda _: False  # whether a restore paused a task
 
     def __post_init__(self) -> None:
         self.table = ApprovalStore(self.database)
@@ -294,6 +295,12 @@ class LocalApprovals:
                 self._changed.notify()
 
     # --- for operators ---
+
+    def for_display(self, approval: Approval) -> Approval:
+        """Return the request, with a warning if it may have been approved after a backup."""
+        if approval.state is ApprovalState.PENDING and self.may_have_run(approval.task_id):
+            return replace(approval, why=MAY_REPEAT)
+        return approval
 
     def vote(
         self,

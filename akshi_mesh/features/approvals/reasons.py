@@ -13,6 +13,8 @@ from sandbox.rules.objections import Objection
 
 NAMED_MAX: Final = 4  # sources listed in a sentence; the task's page shows all
 NAME_CHARS_MAX: Final = 100
+# Operators' nodes receive this text, and `wording.py` compares it, so it must not change.
+MAY_REPEAT: Final = "the node was restored from a backup, so this may have been done already"
 _LINK: Final = (
     "the text has a link or a name like x.md, which needs approval even for an allowed recipient"
 )
@@ -41,13 +43,14 @@ def why_of(approval: Approval) -> str:
     """Return the explanation to display with an approval request, or "" if there is none.
 
     Depending on the request's state, this is the reason for its withdrawal, the scope of the
-    "always allow" rule that answered it, or a warning about data that the task has read.
+    "always allow" rule that answered it, or a warning about a restore or about data that the task
+    has read.
     """
     if approval.state is ApprovalState.WITHDRAWN:
         return approval.why
     if approval.always and approval.state is not ApprovalState.PENDING:
         return f"always: {approval.always}"
-    if approval.objection is None or approval.why:  # older nodes send their own text
+    if approval.objection is None or approval.why:
         return approval.why
     return objection_text(approval.objection, approval.subject.agent)
 

@@ -536,7 +536,8 @@ class OperatorNotifier:
             if row is not None and self._can_take(row):
                 if (offer := self.offer(peer, row)) is None:
                     continue  # `send_queued_requests` is called once the offer is ready
-                if not self._send(peer, ApprovalNotice(row, owed.get(id, ""), *offer)):
+                shown = self.approvals.for_display(row)
+                if not self._send(peer, ApprovalNotice(shown, owed.get(id, ""), *offer)):
                     return
             owed.pop(id, None)
 

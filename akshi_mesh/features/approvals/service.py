@@ -332,6 +332,7 @@ def build(node: NodeContext) -> ApprovalService:
             service.remote.erase(peer, task_id)
 
     node.task_erased.append(erase)
+    service.local.may_have_run = node.tasks.running.may_have_run
     service.views.redact = node.cleaned
     service.views.schedule_of = lambda task_id: node.schedule.describe_run(task_id)
     node.approvals = service

@@ -196,7 +196,7 @@ class ApprovalViews:
     def _local_info(self, row: Approval) -> ApprovalInfo:
         me = str(self.me)
         own_vote = next((vote for vote in row.votes if vote.operator == me), None)
-        info = self._info(row, node=self.me.public_key)
+        info = self._info(self.approvals.for_display(row), node=self.me.public_key)
         info["client"] = self.client_of(row.task_id)
         if row.is_open and (schedule := self.schedule_of(row.task_id)):
             info["schedule"] = self.redact(schedule)

@@ -21,6 +21,7 @@ from akshi_mesh.features.approvals.phrases import (
     tool_outline,
 )
 from akshi_mesh.features.approvals.reasons import (
+    MAY_REPEAT,
     objection_outline,
     objection_sources,
     objection_warning,
@@ -207,7 +208,7 @@ def _wording(info: ApprovalInfo, phrase: Phrase, *, is_whole: bool = False) -> W
 
 
 def _warning(info: ApprovalInfo) -> tuple[str, tuple[str, ...], str]:
-    """Return a request's warning about untrusted or private data, its sources, and a remedy.
+    """Return a request's warning about a restore or the task's data, its sources, and a remedy.
 
     The remedy is the command that clears the data-flow labels on the agent's stored data, or "" if
     stored data is not involved.
@@ -225,6 +226,8 @@ def _warning(info: ApprovalInfo) -> tuple[str, tuple[str, ...], str]:
     where = "" if info["name"] == "self" else f"{run_on(info['name'])} "
     clear = f"{where}akshi-node agents labels {info['agent']} --clear"
     warning = objection_warning(objection, KINDS.get(info["function"], _UNKNOWN).effect)
+    if info["why"] == MAY_REPEAT:
+        warning = f"{MAY_REPEAT}; {warning}"
     return warning, objection_sources(objection), clear if objection.stores else ""
 
 

@@ -8,12 +8,20 @@ import trio
 
 from akshi_mesh.features.approvals.notifications import for_notifications
 from akshi_mesh.features.approvals.operations import is_about, is_always
-from akshi_mesh.features.approvals.reasons import objection_text, why_of
+from akshi_mesh.features.approvals.reasons import MAY_REPEAT, objection_text, why_of
+from akshi_mesh.features.approvals.wording import describe_request
 from sandbox.hostcall import FUNCTIONS
 from sandbox.rules.approvals import Approval, ApprovalState
 from sandbox.rules.objections import Objection
 from tests.akshi_mesh.features.approvals import sample_requests
-from tests.akshi_mesh.features.approvals.linked_nodes import NODE, Asking, Net, seen, settle
+from tests.akshi_mesh.features.approvals.linked_nodes import (
+    NODE,
+    Asking,
+    Net,
+    answered,
+    seen,
+    settle,
+)
 from tests.akshi_mesh.features.approvals.local_world import ALICE
 from tests.sandbox.questions import question
 
@@ -80,6 +88,24 @@ async def test_operator_sees_objection():
     assert seen(alice).approval.objection is not None
     (info,) = await alice.service.views.infos(closed=False)
     assert (info["objection"]["private"], info["is_public"]) == (["files:/notes"], True)
+
+
+@pytest.mark.parametrize("objection", [None, LEAK])
+async def test_operator_is_warned_while_a_restored_task_asks(objection, nursery):
+    net = Net()
+    node, alice = net.site(NODE, ALICE), net.site(ALICE)
+    node.service.local.may_have_run = lambda _: True
+    net.link(NODE, ALICE)
+    Asking(node, nursery, objection=objection)
+    await settle()
+    for site in (node, alice):
+        (info,) = await site.service.views.infos(closed=False)
+        warning = describe_request(info).warning
+        assert warning.startswith(MAY_REPEAT)
+        assert (warning != MAY_REPEAT) == bool(objection)
+    answered(alice)
+    await settle()
+    assert seen(alice).approval.why == ""
 
 
 def with_canary(function, size, **changes):
