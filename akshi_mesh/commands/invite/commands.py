@@ -336,7 +336,11 @@ def _read_invitation(typed: list[str] | None) -> str:
             "other users of this machine could read the invitation; next time, paste it at "
             "the prompt: akshi-node join"
         )
-    return find_invitation(" ".join(typed) if typed else _pasted(TEXT_CHARS_MAX + 1)).strip()
+    text = " ".join(typed) if typed else _pasted(TEXT_CHARS_MAX + 1)
+    if not text.strip():
+        hint = "if the command that makes the invitation has failed, fix its error first"
+        raise UsageError("no invitation was given", hint=hint)
+    return find_invitation(text).strip()
 
 
 def _join_node(

@@ -1,5 +1,6 @@
 """Fleet commands on stopped nodes, which need no broker."""
 
+import io
 import json
 import stat
 
@@ -77,6 +78,12 @@ def test_invalid_init_creates_no_fleet(typed, tmp_path, words, why):
 
 def test_join_with_corrupt_invitation_creates_no_node(typed, tmp_path):
     assert "invalid fleet invitation" in typed("join", "akshi-fleet:abc", code=2)
+    assert not (tmp_path / "hq").exists()
+
+
+def test_join_after_a_failed_invite_says_that_the_input_is_empty(typed, tmp_path, monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.StringIO("\n"))
+    assert "no invitation was given" in typed("join", code=2)
     assert not (tmp_path / "hq").exists()
 
 
