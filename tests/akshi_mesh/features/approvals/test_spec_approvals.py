@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 from akshi_mesh.features.approvals import remote
+from akshi_mesh.features.approvals.reasons import MAY_REPEAT
 from akshi_mesh.features.approvals.remote import ApprovalAnswer
 from identity.envelope import Kind, open_envelope, seal
 from identity.keys import SigningKey
@@ -50,6 +51,10 @@ def test_spec_vectors_match_encoded_bytes() -> None:
     )
     opened = open_envelope(page["envelope"], network="akshi", me=NODE.public_key, now_ms=NOW_MS)
     assert ApprovalAnswer.decode(opened.body) == answer
+
+
+def test_spec_quotes_the_restore_warning_that_other_nodes_compare() -> None:
+    assert f"`{MAY_REPEAT}`" in " ".join(PAGE.split())
 
 
 def test_spec_limits_match_code() -> None:
