@@ -108,6 +108,19 @@ async def test_operator_is_warned_while_a_restored_task_asks(objection, nursery)
     assert seen(alice).approval.why == ""
 
 
+async def test_restore_warning_keeps_the_objection_with_its_sources_and_remedy(nursery):
+    node = Net().site(NODE)
+    Asking(node, nursery, objection=LEAK)
+    await settle()
+    (info,) = await node.service.views.infos(closed=False)
+    usual = describe_request(info)
+    node.service.local.may_have_run = lambda _: True
+    restored = describe_request(node.service.views.find(info["id"]))
+    assert usual.sources
+    assert usual.remedy
+    assert restored == replace(usual, warning=f"{MAY_REPEAT}; {usual.warning}")
+
+
 def with_canary(function, size, **changes):
     """Return a request with the canary in every field that an agent can influence."""
     text = CANARY + "x" * size
