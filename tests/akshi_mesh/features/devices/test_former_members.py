@@ -1,5 +1,6 @@
 """Who is told about a removal, and who may ask what a former member changed."""
 
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -41,6 +42,18 @@ def test_dropped_device_keeps_only_a_member_as_its_sponsor_and_only_while_it_joi
         assert trusted == [sponsor][:kept]
     nas.entries.apply()
     assert nas.entry(sponsor) is None
+
+
+def test_dropped_device_stops_trusting_its_sponsor_when_the_join_fails():
+    group = new_group("server", "laptop", "desktop")
+    assert group.add(admission(group, "laptop", "nas"))
+    nas = Member("nas").join(group)
+    with suppress(TimeoutError), nas.entries.joining_through(key("server")):
+        nas.receive(removal, "laptop")
+        raise TimeoutError
+    assert nas.entry("server")
+    nas.entries.apply()
+    assert nas.entry("server") is None
 
 
 @pytest.mark.parametrize(("asker", "is_answered"), [("desktop", True), ("rented", False)])
