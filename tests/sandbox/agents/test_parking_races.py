@@ -11,6 +11,7 @@ import trio.testing
 
 from identity.trust import Capability
 from sandbox.agents.worker_lease import LINGER_S
+from sandbox.errors import FaultCode
 from sandbox.ports import AttemptParked, EndedTask
 from sandbox.rules.approvals import ApprovalRule
 from tests.akshi_mesh.features.approvals import local_world
@@ -159,3 +160,18 @@ def test_an_action_runs_exactly_once_whenever_the_wait_ends(guest, monkeypatch):
     for at_s in (0, LINGER_S, SPURIOUS_WAKE_S):
         for steps in (*range(STEPS), *[0] * 6):
             trio.run(race, at_s, steps, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+async def test_request_of_a_parked_task_is_withdrawn_if_its_replay_ends_without_asking(
+    autojump_clock, nursery
+):
+    rules = {Capability.HTTP_FETCH: ApprovalRule("always")}
+    world = await RacingWorld(nursery, approval).begin(approval=rules)
+    outcomes, _ = await world.run(1)
+    assert outcomes == [AttemptParked()]
+    assert world.approvals.table.open()
+
+    await world.begin(approval=rules, capabilities=frozenset())
+    (answer,), _ = await world.run(1)
+    assert answer.startswith(FaultCode.CAPABILITY_DENIED.value)
+    assert world.approvals.table.open() == []
