@@ -364,7 +364,7 @@ class McpServer:
 
     async def _list_approvals(self, caller: Caller, given: Json) -> object:
         fields = ["id", "hash", "summary", "agent", "name", "tier", "price", "request"]
-        fields += ["is_cut", "omitted_bytes"]
+        fields += ["is_cut", "omitted_bytes", "why"]
         found = await self.api.call(caller, approvals_operations.list_)
         offset = given.get("offset", 0)
         end = offset + QUESTIONS

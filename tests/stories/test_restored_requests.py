@@ -16,8 +16,9 @@ BUYER = """
 import akshi
 
 def answer(task):
-    for item in ("tea", "milk"):
-        akshi.http.fetch(f"{task.text}/{item}", method="POST", body="1")
+    akshi.http.fetch(task.text, method="POST", body="1")
+    if task.text.endswith("tea"):
+        akshi.a2a.wait([akshi.a2a.send("self/helper", task.text.replace("tea", "milk"))], 120_000)
     return "ordered"
 """
 WARNING = "restored from a backup"
@@ -54,22 +55,23 @@ def approve(node, item):
     return printed
 
 
-def test_requests_of_a_restored_task_say_that_they_may_repeat(shop, tmp_path, monkeypatch):
+def test_requests_of_a_restored_task_and_its_subtask_say_so(shop, tmp_path, monkeypatch):
     (passphrase := tmp_path / "passphrase").write_text("correct horse")
     passphrase.chmod(0o600)
     url = f"http://127.0.0.1:{shop.server_port}"
     with world.directory() as at:
         (at / "buyer.py").write_text(BUYER)
         rules = f'endpoints.allowed = ["private {url}"]\napproval.http_fetch = true'
-        agent = world.agent("buyer", at / "buyer.py", capabilities=["http_fetch"], settings=rules)
-        with world.running(node := world.node(at, "office", agent)):
+        options = {"capabilities": ["http_fetch", "a2a"], "peers": ["self/*"], "settings": rules}
+        agents = [world.agent(name, at / "buyer.py", **options) for name in ("buyer", "helper")]
+        with world.running(node := world.node(at, "office", "".join(agents))):
 
             def with_passphrase(command):
                 with monkeypatch.context() as patch:
                     patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
                     node.must(command, str(tmp_path / "backup"))
 
-            task = node.process.client.send("self/buyer", url)
+            task = node.process.client.send("self/buyer", f"{url}/tea")
             wait_until(lambda: node.process.client.call(approvals.list_), "request")
             with_passphrase("backup")
             assert WARNING not in str(approve(node, "tea") + approve(node, "milk"))
@@ -88,5 +90,5 @@ def test_requests_of_a_restored_task_say_that_they_may_repeat(shop, tmp_path, mo
             assert all(WARNING in text for text in printed)
             assert node.process.client.task(task.id).result(wait_s=WAIT_S) == "ordered"
 
-            node.process.client.send("self/buyer", url)
+            node.process.client.send("self/buyer", f"{url}/tea")
             assert WARNING not in str(approve(node, "tea"))

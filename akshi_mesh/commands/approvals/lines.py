@@ -70,8 +70,8 @@ def request_lines(info: ApprovalInfo, width: int) -> Iterator[str]:
 
 
 def _warning_lines(words: Wording, width: int) -> Iterator[str]:
-    if words.warning:
-        yield from _prose("warning", words.warning, width)
+    for warning in filter(None, (words.restore_warning, words.warning)):
+        yield from _prose("warning", warning, width)
     for clause in words.sources:
         yield from _prose("sources", clause, width)
 

@@ -45,6 +45,6 @@ def for_notifications(info: ApprovalInfo) -> Waiting:
 def full_text(info: ApprovalInfo) -> ApprovalText:
     """Describe a request with all the details that the owner needs in order to decide."""
     words = describe_request(info)
-    why = words.warning or words.reason
+    why = "; ".join(filter(None, (words.restore_warning, words.warning or words.reason)))
     outline = for_notifications(info).sentence
     return ApprovalText(words.heading, words.parts, why, words.sources, outline, words.button)

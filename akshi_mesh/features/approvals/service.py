@@ -331,8 +331,15 @@ def build(node: NodeContext) -> ApprovalService:
             service.local.table.erase(task_id, now_ms=now().wall_ms)
             service.remote.erase(peer, task_id)
 
+    def may_have_run(task_id: bytes) -> bool:
+        """Return whether a restore has paused the task, or one of its parents on this node."""
+        if node.tasks.running.may_have_run(task_id):
+            return True
+        task = node.tasks.sent.get(task_id)
+        return bool(task and task.origin_task and may_have_run(task.origin_task))
+
     node.task_erased.append(erase)
-    service.local.may_have_run = node.tasks.running.may_have_run
+    service.local.may_have_run = may_have_run
     service.views.redact = node.cleaned
     service.views.schedule_of = lambda task_id: node.schedule.describe_run(task_id)
     node.approvals = service

@@ -75,6 +75,7 @@ class Wording:
         warning: Why a pending request's task must ask, or empty. It replaces `reason`.
         sources: The task's data sources, which explain `warning`.
         remedy: The command that clears the stored labels behind the warning, or empty.
+        restore_warning: Says that a pending request may repeat an action, or is empty.
         is_whole: Whether the sentence alone conveys the entire request.
         button: The label of the answer that approves it, such as "Start watching".
     """
@@ -88,6 +89,7 @@ class Wording:
     warning: str
     sources: tuple[str, ...]
     remedy: str
+    restore_warning: str
     is_whole: bool
     button: str
 
@@ -190,7 +192,9 @@ def _wording(info: ApprovalInfo, phrase: Phrase, *, is_whole: bool = False) -> W
     who = info["agent"] if info["name"] == "self" else f"{info['agent']} on {info['name']}"
     requester = _requester(info)
     behalf = f", for {requester}" if requester else ""
-    warning, sources, remedy = _warning(info) if info["state"] == "pending" else ("", (), "")
+    is_pending = info["state"] == "pending"
+    warning, sources, remedy = _warning(info) if is_pending else ("", (), "")
+    restore_warning = MAY_REPEAT if is_pending and info["why"] == MAY_REPEAT else ""
     wants = phrase.row.replace("\n", NEWLINE_SIGN)
     return Wording(
         heading=revealed(f"{who} wants to {phrase.heading}{behalf}"),
@@ -202,19 +206,20 @@ def _wording(info: ApprovalInfo, phrase: Phrase, *, is_whole: bool = False) -> W
         warning=revealed(warning),
         sources=tuple(map(revealed, sources)),
         remedy=revealed(remedy),
+        restore_warning=restore_warning,
         is_whole=is_whole and not warning,
         button=phrase.button or KINDS.get(info["function"], _UNKNOWN).button,
     )
 
 
 def _warning(info: ApprovalInfo) -> tuple[str, tuple[str, ...], str]:
-    """Return a request's warning about a restore or the task's data, its sources, and a remedy.
+    """Return a request's warning about untrusted or private data, its sources, and a remedy.
 
     The remedy is the command that clears the data-flow labels on the agent's stored data, or "" if
     stored data is not involved.
     """
     if not (fields := info.get("objection")):
-        return info["why"], (), ""
+        return "" if info["why"] == MAY_REPEAT else info["why"], (), ""
     objection = Objection(
         outside=tuple(fields["outside"]),
         private=tuple(fields["private"]),
@@ -226,8 +231,6 @@ def _warning(info: ApprovalInfo) -> tuple[str, tuple[str, ...], str]:
     where = "" if info["name"] == "self" else f"{run_on(info['name'])} "
     clear = f"{where}akshi-node agents labels {info['agent']} --clear"
     warning = objection_warning(objection, KINDS.get(info["function"], _UNKNOWN).effect)
-    if info["why"] == MAY_REPEAT:
-        warning = f"{MAY_REPEAT}; {warning}"
     return warning, objection_sources(objection), clear if objection.stores else ""
 
 

@@ -207,6 +207,12 @@ def test_install_preserves_other_config_entries(
     assert asked.json()["result"]["content"][0]["text"] == '["self/here"]', "its token works"
 
 
+async def test_list_approvals_includes_the_warning() -> None:
+    api = FakeApi({approvals.list_: [{"why": "it may repeat an order"}]})
+    result = await McpServer(api, str)._call(OWNER, {"name": "list_approvals", "arguments": {}})
+    assert "it may repeat an order" in str(result)
+
+
 async def test_list_approvals_is_paginated() -> None:
     """Peers can make requests megabytes long, and a response is written in one event loop step."""
     ids = list(range(2 * QUESTIONS))

@@ -77,6 +77,7 @@ def asked(info: ApprovalInfo, words: Wording, view: View) -> dict[str, Any]:
         "risks": risks,
         "reason": words.reason,
         "warning": words.warning,
+        "restore_warning": words.restore_warning,
         "for_you": info["originator"] == view.node["did"] and not info["client"],
         "whom": info["client"]
         or view.past_names.get(info["originator"])

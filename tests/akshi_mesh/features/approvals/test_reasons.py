@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from akshi_mesh.features.approvals.notifications import for_notifications
+from akshi_mesh.features.approvals.notifications import for_notifications, full_text
 from akshi_mesh.features.approvals.operations import is_about, is_always
 from akshi_mesh.features.approvals.reasons import MAY_REPEAT, objection_text, why_of
 from akshi_mesh.features.approvals.wording import describe_request
@@ -100,25 +100,22 @@ async def test_operator_is_warned_while_a_restored_task_asks(objection, nursery)
     await settle()
     for site in (node, alice):
         (info,) = await site.service.views.infos(closed=False)
-        warning = describe_request(info).warning
-        assert warning.startswith(MAY_REPEAT)
-        assert (warning != MAY_REPEAT) == bool(objection)
+        assert full_text(info).why.startswith(f"{MAY_REPEAT}; ")
     answered(alice)
     await settle()
     assert seen(alice).approval.why == ""
 
 
-async def test_restore_warning_keeps_the_objection_with_its_sources_and_remedy(nursery):
+@pytest.mark.parametrize("objection", [None, LEAK])
+async def test_restore_warning_hides_nothing_else(objection, nursery):
     node = Net().site(NODE)
-    Asking(node, nursery, objection=LEAK)
+    Asking(node, nursery, objection=objection)
     await settle()
     (info,) = await node.service.views.infos(closed=False)
     usual = describe_request(info)
     node.service.local.may_have_run = lambda _: True
     restored = describe_request(node.service.views.find(info["id"]))
-    assert usual.sources
-    assert usual.remedy
-    assert restored == replace(usual, warning=f"{MAY_REPEAT}; {usual.warning}")
+    assert restored == replace(usual, restore_warning=MAY_REPEAT)
 
 
 def with_canary(function, size, **changes):

@@ -7,6 +7,7 @@ import pytest
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.approvals import operations
+from akshi_mesh.features.approvals.reasons import MAY_REPEAT
 from akshi_mesh.features.approvals.wording import describe_request
 from akshi_mesh.features.audit import operations as audit_operations
 from sandbox.capabilities.inference.ask_model import AskModel
@@ -237,3 +238,17 @@ def test_heading_of_a_long_batch_delete_says_that_keys_are_not_listed() -> None:
     asked = {"url": "https://s3.example/lake?delete", "method": "POST", "batch": batch}
     words = describe_request(question("http-fetch.fetch", json.dumps(asked), target="s3://lake/"))
     assert "more keys than can be listed" in words.heading
+
+
+async def test_restore_warning_is_shown_beside_the_risk_and_the_untrusted_text():
+    api = api_with(question("journal.append", "", "milk", why=MAY_REPEAT, tier="high"))
+    read = {"event": "allowed", "function": "http-fetch.fetch", "detail": "GET https://a.example/"}
+    api.changed = {**api.changed, audit_operations.of_tasks: [read]}
+    async with serving(api) as browser:
+        await browser.log_in()
+        listed = (await browser.ask("/approvals")).text
+        page = (await browser.ask("/approvals/self/apr-0123456789abcdef")).text
+    for text in (listed, page):
+        assert text.count("restored from a backup") == 1
+        assert "High risk" in text
+    assert "untrusted text" in page
