@@ -20,14 +20,17 @@ from testnet.processes import NodeProcess, agent, running_nodes
 REMINDERS: Final = 10_000
 QUIET_S: Final = 65.0
 TEXT: Final = "Call the dentist to move the appointment, and ask about the invoice from last month."
-# Adding each one through the API would take an fsync.
-_COPY: Final = """
-    WITH RECURSIVE copies (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM copies WHERE n < ?)
-    INSERT INTO stored_schedules
-    SELECT NULL, agent, 'copy' || n, kind, rule, timezone, text, conversation, creator, is_by_agent,
-        is_silent, label, scope, due_ms + n * 60000, task, last_ms
-    FROM stored_schedules, copies
-"""
+# Adding each one through the API would take an fsync. These statements copy the only row, whatever
+# its other columns are.
+_COPY: Final = (
+    f"""
+    CREATE TEMP TABLE copies AS
+    WITH RECURSIVE extra (n) AS (SELECT 2 UNION ALL SELECT n + 1 FROM extra WHERE n < {REMINDERS})
+    SELECT stored_schedules.* FROM stored_schedules, extra
+    """,
+    "UPDATE copies SET number = NULL, name = 'copy' || rowid, due_ms = due_ms + rowid * 60000",
+    "INSERT INTO stored_schedules SELECT * FROM copies",
+)
 
 
 @cache
@@ -39,7 +42,8 @@ def run_both() -> tuple[Sample, Sample]:
             nodes[0].client.call(schedules.add, "echo", TEXT, at="in 1d", remind=True)
         database = Database.open(str(nodes[0].home.database_path), schemas=())
         with closing(database), database.transaction():
-            database.execute(_COPY, (REMINDERS - 1,))
+            for statement in _COPY:
+                database.execute(statement)
         with running_nodes(nodes, listen="127.0.0.1:0"):
             counts = [node.client.call(node_operations.status).get("schedules") for node in nodes]
             assert counts == [REMINDERS, 0], "the reminders must be pending"

@@ -1,6 +1,7 @@
 """Write or read an object with boto3, and answer with the seconds that it took."""
 
 import random
+import sys
 import time
 
 import boto3
@@ -17,7 +18,7 @@ class Content:
         self._blocks = (number.to_bytes(8) + filler for number in range(size_mb))
         self._unread = b""
 
-    def read(self, count):
+    def read(self, count=sys.maxsize):
         while len(self._unread) < count and (block := next(self._blocks, b"")):
             self._unread += block
         data = self._unread[:count]
