@@ -38,7 +38,8 @@ from sandbox.formats.plain_text import replace_unprintable
 from sandbox.pacing.signal import Signal
 
 CONNECT_S: Final = 10  # for the TCP connect, and again for the broker's first byte
-SERVER_LOGIN_S: Final = 2  # nats-server's default for the TLS handshake, and for authorization
+# nats-server allows 2 s for the TLS handshake and for authorization, but its timer starts first.
+SERVER_LOGIN_S: Final = 1.5
 PING_S: Final = 2  # detects a frozen server within 8 s, unless data is still crossing
 PAYLOAD_BYTES_MIN: Final = 512
 PAYLOAD_BYTES_MAX: Final = 8 << 20  # the most that NATS recommends; others may send so much
@@ -142,6 +143,7 @@ class NatsBridge:
 
     async def start(self, connected: WatchedSocket) -> None:
         """Start the thread, and return once the subscription is active. Raises BrokerLost."""
+        self._connected_at = time.monotonic()  # on a busy machine, the thread starts much later
         self._loop = asyncio.new_event_loop()
         self._task = self._loop.create_task(self._serve(connected))
         threading.Thread(target=self._run, args=(connected,), name="broker", daemon=True).start()
@@ -230,7 +232,6 @@ class NatsBridge:
             if not self._wire.socket.read_at:
                 timeout.reschedule(0)
 
-        began = time.monotonic()
         timer = self._loop.call_later(CONNECT_S, end_if_silent)
         try:
             async with asyncio.timeout(LOGIN_S) as timeout:
@@ -242,7 +243,7 @@ class NatsBridge:
             raise BrokerLost(f"the login took more than {LOGIN_S} s", hint=_LOOK) from failure
         except (OSError, EOFError) as failure:
             # nats-server gives no reason when a handshake times out.
-            is_early = time.monotonic() - began < SERVER_LOGIN_S
+            is_early = time.monotonic() - self._connected_at < SERVER_LOGIN_S
             if is_early or isinstance(failure, ssl.SSLCertVerificationError):
                 raise
             kind = "TLS handshake" if self.url.has_tls else "authorization"

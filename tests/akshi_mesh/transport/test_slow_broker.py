@@ -3,6 +3,7 @@
 import re
 import socket
 import ssl
+import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -64,6 +65,25 @@ async def test_slow_handshake_needs_guide_timeouts_and_error_names_them(tmp_path
     assert "TLS handshake timeout" in str(lost)
     assert "`timeout: 30` in the `tls`" in lost.hint
     assert not failures
+
+
+async def test_busy_node_names_the_handshake_timeout_too(tmp_path, monkeypatch):
+    start, run = nats_bridge.NatsBridge.start, nats_bridge.NatsBridge._run
+
+    async def start_late(bridge, connected):
+        await trio.sleep(0.1)
+        await start(bridge, connected)
+
+    def run_late(bridge, connected):
+        time.sleep(1)
+        run(bridge, connected)
+
+    monkeypatch.setattr(nats_bridge.NatsBridge, "start", start_late)
+    monkeypatch.setattr(nats_bridge.NatsBridge, "_run", run_late)
+    async with guide_broker(tmp_path, SlowPath(SLOW_HANDSHAKE), has_timeouts=False) as access:
+        with pytest.raises(BrokerLost, match="TLS handshake timeout"):
+            async with connect(access, "here"):
+                pass
 
 
 async def test_incomplete_tls_record_is_not_silence(tmp_path, monkeypatch):
