@@ -93,7 +93,7 @@ test-all: $(DEV) ## run test-processes and test-stories
 	$(PYTEST_ALL) -n auto --slow processes --slow long --slow stories
 
 # One run keeps all CPUs busy, because the tests that wait overlap with those that compute.
-test-ci: $(DEV) java $(TLC) $(VERIFY_JS) $(CLIENTS) ## run test-all, test-releases, test-conformance and the short verify
+test-ci: $(DEV) java $(TLC) $(VERIFY_JS) $(CLIENTS) ## run test-all, test-conformance, and the short forms of test-releases and verify
 	$(PYTEST_ALL) -n auto $(patsubst %,--slow %,processes long stories releases conformance verify)
 
 # Each worker runs whole files, in an order that the seed determines: make test-unit SEED=7.
@@ -109,12 +109,12 @@ test-stories: $(DEV) ## run the end-to-end tests with the manual, browsers, brok
 	$(PYTEST_ALL) -n auto --slow stories
 
 # A whole .ci/run leaves these out, to stay within an hour on two cores.
-test-extended: $(DEV) ## run the long stories: opencode, messengers, labels, slow links and seeds
+test-extended: $(DEV) ## run the longest stories: large meshes, crashes at every step, compilers and messengers
 	$(PYTEST_ALL) -n auto --slow extended
 
-# The releases and their pages come from the git history.
+# The releases and their pages come from the git history. test-ci leaves out `releases_extended`.
 test-releases: $(DEV) ## run the previous release's pages and nodes against this one, and upgrade older homes
-	$(PYTEST_ALL) -n 2 --slow releases
+	$(PYTEST_ALL) -n 2 --slow releases --slow releases_extended
 
 test-frameworks: test-libraries test-recipes ## test third-party frameworks and coding agents against a node
 

@@ -172,7 +172,12 @@ def check_coexistence(home, environment):
 
 
 @pytest.mark.parametrize(
-    "tool", [pytest.param("pipx", marks=pytest.mark.job("machines")), "uv tool install", "uvx"]
+    "tool",
+    [
+        pytest.param("pipx", marks=pytest.mark.job("machines")),
+        "uv tool install",
+        pytest.param("uvx", marks=pytest.mark.job("extended")),
+    ],
 )
 def test_an_installed_node_runs_and_answers(wheel: Path, tool: str) -> None:
     with tempfile.TemporaryDirectory(prefix="akshi") as name:

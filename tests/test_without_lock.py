@@ -14,7 +14,7 @@ from tests.releases.copies_home import LISTEN
 from tests.releases.nodes import TIMEOUT_S, Node
 from tests.releases.record import dialling
 
-pytestmark = pytest.mark.slow(first=True)
+pytestmark = pytest.mark.slow("extended", first=True)
 
 TEST_TOOLS = "httpx hypothesis pyte pytest pytest-randomly pytest-timeout pytest-trio pytest-xdist"
 # The unit tests of each guard that calls a library.

@@ -17,7 +17,7 @@ from akshi_mesh.features.task import operations as task_operations
 from testnet.processes import mesh_journal
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 # Python refuses to import a name that maps to None. The nodes start through `env`, so that they are
 # not forked from a process that has already loaded the assistant.

@@ -57,6 +57,7 @@ def innermost_function(node):
 
 
 # In Python 3.15, `re.match` is an alias of `re.prefixmatch`.
+@pytest.mark.job("extended")
 @pytest.mark.parametrize(
     ("fault", "function"), [("spin", "spin"), ("backtrack", re.match.__name__)]
 )

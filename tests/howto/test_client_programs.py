@@ -11,7 +11,7 @@ import pytest
 
 from tests.sources import ROOT
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 PAGES = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md")]
 EXACT_TYPES = """

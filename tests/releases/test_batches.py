@@ -9,7 +9,7 @@ import pytest
 from tests.releases.nodes import Node, python_of, wait_for
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = [pytest.mark.slow("releases"), needs_jail]
+pytestmark = [pytest.mark.slow("releases_extended"), needs_jail]
 
 # The agent asks about an input with "wait" in it, which keeps that task open during the upgrade.
 AGENT = """

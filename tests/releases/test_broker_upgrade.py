@@ -16,7 +16,7 @@ from tests.brokers import session_at
 from tests.releases.nodes import Node, wait_for
 from tests.releases.record import new_node
 
-pytestmark = pytest.mark.slow("releases")
+pytestmark = pytest.mark.slow("releases_extended")
 RELEASE = "87278921"
 
 

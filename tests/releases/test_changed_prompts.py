@@ -11,7 +11,7 @@ from tests.obedient_model import call, obedient_model
 from tests.releases.nodes import Node, python_of, wait_for
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = [pytest.mark.slow("releases"), needs_jail]
+pytestmark = [pytest.mark.slow("releases_extended"), needs_jail]
 
 AGENT = """\
 import json, sys, time

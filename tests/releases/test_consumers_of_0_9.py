@@ -6,7 +6,7 @@ import pytest
 
 from tests.releases.nodes import Node, python_of, wait_for
 
-pytestmark = pytest.mark.slow("releases")
+pytestmark = pytest.mark.slow("releases_extended")
 
 # Each task returns the length of each entry's tuple, so the result shows the batch's size too.
 WASM = """import dataclasses, json

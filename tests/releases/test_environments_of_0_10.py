@@ -11,7 +11,7 @@ from tests.environments import agent_needing, publish, use_wheels
 from tests.promises import world
 from tests.releases.nodes import Node, python_of, wait_for
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("releases_extended")
 
 ENTRY = {"words-1.0.dist-info/entry_points.txt": "[console_scripts]\nwords = words:main\n"}
 

@@ -9,7 +9,7 @@ from tests.releases import record
 from tests.releases.copies_home import LISTEN, append
 from tests.releases.nodes import wait_for
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("releases_extended")
 
 
 def test_upgraded_peer_erases_the_entry_and_fills_its_gap(tmp_path):

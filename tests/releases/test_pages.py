@@ -34,6 +34,7 @@ from tests.stories import first_mesh
 pytestmark = pytest.mark.slow("releases", first=True)
 
 MODEL_PORT = "11434"
+LONG = pytest.mark.job("releases_extended")
 # These pages begin where the reader has run `init`.
 AFTER_INIT = [
     *(f"docs/reference/capabilities/{capability.value}.md" for capability in Capability),
@@ -41,18 +42,18 @@ AFTER_INIT = [
     "docs/howto/clients.md",
     "docs/howto/python-agents.md",
     pytest.param("docs/howto/native-agents.md", marks=needs_jail),
-    pytest.param("docs/howto/libraries.md", marks=needs_jail),
+    pytest.param("docs/howto/libraries.md", marks=[LONG, needs_jail]),
 ]
 FROM_SCRATCH = [
-    "docs/howto/batches.md",
+    pytest.param("docs/howto/batches.md", marks=LONG),
     "docs/howto/files.md",
-    "docs/howto/first-agent.md",
-    "docs/howto/journals.md",
+    pytest.param("docs/howto/first-agent.md", marks=LONG),
+    pytest.param("docs/howto/journals.md", marks=LONG),
     "docs/howto/record-queries.md",
     "docs/howto/records.md",
-    "docs/howto/typed-agents.md",
-    pytest.param("docs/howto/fleet.md", marks=needs_broker),
-    pytest.param("llms.txt", marks=needs_jail),
+    pytest.param("docs/howto/typed-agents.md", marks=LONG),
+    pytest.param("docs/howto/fleet.md", marks=[LONG, needs_broker]),
+    pytest.param("llms.txt", marks=[LONG, needs_jail]),
 ]
 
 
@@ -99,6 +100,7 @@ def test_guide_that_creates_its_nodes(manual, path, monkeypatch):
     follow(Page.read(manual / path), monkeypatch, files=files)
 
 
+@LONG
 @official.needs_servers
 def test_mcp_guide(manual):
     with mcp_guide.followed((manual / "docs/howto/mcp.md").read_text(), ResultsWorkbench) as desk:
@@ -107,6 +109,7 @@ def test_mcp_guide(manual):
         assert "buy milk" in done.out, done
 
 
+@LONG
 def test_models_guide(manual, monkeypatch):
     page = Page.read(manual / "docs/howto/models.md")
     with models_guide.followed(page, monkeypatch, ResultsWorkbench) as (home, _):
@@ -127,6 +130,7 @@ def test_tutorial_of_an_application(manual, monkeypatch):
         tutorial.follow(bench, directory, page)
 
 
+@LONG
 def test_tutorial_of_a_mesh(manual):
     page = Page.read(manual / "docs/tutorial/first-mesh.md")
     first_mesh.follow(page, is_compared=lambda line: line.startswith("  | "))
@@ -140,6 +144,7 @@ def test_readme(manual):
         readme.assert_testnet_example_works(directory, None, text=text)
 
 
+@LONG
 @needs_jail
 def test_readme_with_a_library(manual, monkeypatch):
     text = (manual / "README.md").read_text(encoding="utf-8")

@@ -49,6 +49,7 @@ def answer_of_component(project, input_schema=None):
         return answer
 
 
+@pytest.mark.job("releases_extended")
 @needs_compiler
 def test_typed_component_has_its_schema(tmp_path):
     project = new_project(tmp_path / "project")
@@ -65,6 +66,7 @@ def test_project_of_the_release_passes_its_tests(is_refreshed, tmp_path):
     assert "3 passed" in Node(tmp_path / "home").command("agents", "test", project)
 
 
+@pytest.mark.job("releases_extended")
 @needs_compiler
 def test_project_of_the_release_builds(tmp_path):
     project = new_project(tmp_path / "project", python_of(PREVIOUS))

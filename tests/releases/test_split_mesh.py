@@ -10,7 +10,7 @@ from tests.releases import record
 from tests.releases.copies_home import LISTEN, append, dialing
 from tests.releases.nodes import PREVIOUS, python_of, wait_for
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("releases_extended")
 
 
 def wait_texts(node, *texts):

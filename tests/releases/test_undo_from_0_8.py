@@ -7,7 +7,7 @@ import pytest
 from tests.releases.assistant_home import ROUTE, call, scripted_model
 from tests.releases.nodes import Node, python_of
 
-pytestmark = pytest.mark.slow("releases")
+pytestmark = pytest.mark.slow("releases_extended")
 
 OF_0_8 = "68c61b45"
 ASSISTANT = "self/assistant"

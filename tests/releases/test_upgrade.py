@@ -90,6 +90,7 @@ def test_new_command_stops_an_old_node(tmp_path):
         assert not Home(node.home).is_held()
 
 
+@pytest.mark.job("releases_extended")
 @pytest.mark.parametrize("release", ["0ab1d61e", "87278921", "24c8119a"])
 def test_older_release_refuses_newer_files_and_names_cause(release, tmp_path):
     new = new_node(tmp_path / "home")

@@ -10,7 +10,7 @@ from tests.releases.assistant_home import ROUTE, call, scripted_model
 from tests.releases.nodes import Node, python_of, wait_for
 from tests.strict_providers import serving_providers
 
-pytestmark = pytest.mark.slow("releases")
+pytestmark = pytest.mark.slow("releases_extended")
 
 OF_0_7 = "59b397eb"
 BEFORE_PURGE = "The plumber is called Okonkwo."

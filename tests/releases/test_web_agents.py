@@ -11,7 +11,7 @@ import pytest
 from tests.releases.nodes import Node, unpack_home
 from tests.releases.web_servers import PROGRAMS, web_server
 
-pytestmark = pytest.mark.slow("releases")
+pytestmark = pytest.mark.slow("releases_extended")
 
 OF_0_5 = "62d9429b"
 LINK = b'<li><a href="/12">12</a></li>\n'

@@ -10,7 +10,7 @@ import pytest
 
 from tests.releases.nodes import Node, python_of, wait_for
 
-pytestmark = pytest.mark.slow("releases")
+pytestmark = pytest.mark.slow("releases_extended")
 
 OF_0_10 = "57baee13"
 SECRET = "sk-4f9a1c77e0b35d28a6"

@@ -63,6 +63,7 @@ def readme_command(words):
     return shlex.join(shlex.split(line, comments=True))
 
 
+@pytest.mark.job("extended")
 def test_errors_lead_the_readme_agent_to_pydantic_and_numpy(folder):
     alice, bob = (world.node(folder, name) for name in ("alice", "bob"))
     source = folder / "shipping.py"

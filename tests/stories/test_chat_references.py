@@ -16,7 +16,7 @@ from tests.akshi_mesh.assistant.channels.world import pair_conversational
 from tests.obedient_model import call, obedient_model, reply_to
 from tests.promises import world
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 REMEMBER = call("remember", fact="I row.")  # needs approval after outside text
 
 

@@ -21,7 +21,7 @@ from testnet.fleet import wait_connected
 from tests.brokers import needs_broker
 from tests.promises import world
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 SECRET = "marzipan-with-juniper-"
 

@@ -171,6 +171,7 @@ def test_turns_arrive_on_branch_and_owner_commits_are_pushed_back(both, monkeypa
     assert (len(both.sizes), (mine / "ran").exists()) == (asked, False)
 
 
+@pytest.mark.job("extended")
 def test_uncommitted_turns_are_published_without_force_and_outlive_the_workspace(both, monkeypatch):
     git(both.at, "clone", "-q", "--bare", "--no-local", "shop", "origin.git")
     git(both.at, "clone", "-q", "origin.git", "publisher")
@@ -320,6 +321,7 @@ def test_interrupted_prompt_is_not_rerun_and_next_message_works(both):
     assert talk.recall()["began"] == "load"
 
 
+@pytest.mark.job("extended")
 def test_full_workspace_fails_task_but_work_can_be_checked_out(both, monkeypatch):
     git(both.at, "clone", "-q", "--no-local", "shop", "servers")
     monkeypatch.chdir(mine := both.at / "servers")
@@ -345,6 +347,7 @@ def test_full_workspace_fails_task_but_work_can_be_checked_out(both, monkeypatch
     assert (place_of(both.server, "deep") / "project/work").stat().st_size == 99 << 10
 
 
+@pytest.mark.job("extended")
 def test_job_resumes_after_crash_but_not_after_stop(both):
     talk, server = Talk(both.laptop, "outlast"), both.server
     task = talk.working("sh echo once >> ran; [ $(wc -l < ran) = 2 ] || sleep 9857")
@@ -440,6 +443,7 @@ def test_send_with_save_waits_past_default_timeout_while_agent_works(both, monke
     assert both.laptop.type(*send, "--save", str(both.at / "late"), "--timeout", "1s").code == 4
 
 
+@pytest.mark.job("extended")
 def test_chat_shows_patch_and_dashboard_removes_workspace(both, chromium):  # noqa: F811
     server = both.server
     with Terminal("chat", "self/coder", "--home", str(server.home)) as terminal:

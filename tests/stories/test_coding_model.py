@@ -9,7 +9,7 @@ from tests.frameworks.small_context import NAME, LongJob, serving
 from tests.promises.world import directory, node, running, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = [pytest.mark.slow, needs_jail]
+pytestmark = [pytest.mark.slow("extended"), needs_jail]
 
 TEMPLATE = "$model $context_tokens $answer_tokens $prompt_tokens $images $modalities $HOME"
 TEMPLATE += " $coarse_context_tokens"

@@ -181,6 +181,7 @@ def test_dashboard_sets_up_empty_node_for_chat_with_documents(directory, visit):
     assert KEY not in home.process.config.read_text() + json.dumps(home.events("config.reloaded"))
 
 
+@pytest.mark.job("extended")
 def test_dashboard_adds_assistant_with_tools(directory, visit):
     def script(_task, results):
         return (
@@ -241,6 +242,7 @@ def test_dashboard_adds_assistant_with_tools(directory, visit):
         assert home.must("secrets", "list", "--json").objects == []
 
 
+@pytest.mark.job("extended")
 def test_dashboard_can_allow_refused_request_in_place(directory, visit):
     (directory / "clerk.py").write_text(CLERK)
     server, laptop = world.node(directory, "server"), world.node(directory, "laptop")
@@ -281,6 +283,7 @@ def test_dashboard_can_allow_refused_request_in_place(directory, visit):
         assert "no capability journal" in server.ask("self/clerk", "x")["why"]
 
 
+@pytest.mark.job("extended")
 def test_dashboard_lists_all_machines_with_problems_first(directory, visit):
     porter = directory / "porter.wasm"
     shutil.copy(world.EXAMPLES / "echo.wasm", porter)
@@ -327,6 +330,7 @@ def serving_files(folder):
             server.shutdown()
 
 
+@pytest.mark.job("extended")
 def test_a_package_is_packed_added_updated_rolled_back_and_removed(directory, visit):
     source = directory / "clerk.py"
     source.write_text(CLERK)
@@ -419,6 +423,7 @@ def test_approver_sees_changed_line_and_hidden_characters(directory, visit):
         assert "is missing" in bob.type("approvals", "show", request, "--file=padding.bin").err
 
 
+@pytest.mark.job("extended")
 def test_dashboard_shows_fleet_and_deploys_to_it(directory, visit):
     (source := directory / "clerk.py").write_text(CLERK)
     config = {"registrar": agent("clerk", source, capabilities=["journal"])}

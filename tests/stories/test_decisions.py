@@ -37,6 +37,7 @@ def pending(node, count):
     return node.process.client.call(approvals.list_)
 
 
+@pytest.mark.job("extended")
 def test_300_orders_are_listed_by_summary_and_answered_in_any_order(supplier):
     client = supplier.process.client
     tasks = {f"PO-{number}": client.send("self/orders", f"PO-{number}") for number in range(300)}

@@ -22,6 +22,7 @@ def wait_running(sender, name, version):
     world.wait_until(runs, f"version {version} on {name}")
 
 
+@pytest.mark.job("extended")
 def test_deploy_update_and_rollback_reach_five_nodes_including_offline_one(tmp_path):
     def deploy(version, *wants, **more):
         file = package(tmp_path, "clerk", version, *wants, **more)

@@ -9,7 +9,7 @@ from tests.akshi_mesh.features.deploy.packing import package, states
 from tests.promises import world
 from tests.testnet.pair import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 DYING = Path(__file__).parents[1] / "faults" / "dying_node.py"
 

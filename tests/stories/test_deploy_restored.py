@@ -7,7 +7,7 @@ from tests.akshi_mesh.features.deploy.packing import package, states
 from tests.forks import ForkedNode
 from tests.promises import world
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 
 def restored(node, parent):

@@ -12,7 +12,7 @@ from tests.brokers import needs_broker
 from tests.promises import world
 from tests.stories.worker_fleet import worker_fleet
 
-pytestmark = [pytest.mark.slow, needs_broker]
+pytestmark = [pytest.mark.slow("extended"), needs_broker]
 
 SLEEPER = """
 import time

@@ -270,6 +270,7 @@ def test_doctor_reports_publish_denied_by_broker(directory, typed, monkeypatch):
             assert "on the registrar: akshi-node doctor" in said
 
 
+@pytest.mark.job("extended")
 @pytest.mark.parametrize("options", [["--fleet"], ["--fleet", "--broker"]])
 def test_testnet_up_makes_a_fleet_whose_suggestions_work(directory, capsys, options):
     command = [sys.executable, "-c", WITH_FORKS, "testnet", "up", "2", *options]

@@ -20,7 +20,7 @@ from tests.forks import Fork
 from tests.promises import world
 from tests.stories.worker_fleet import worker_fleet
 
-pytestmark = [pytest.mark.slow, needs_broker]
+pytestmark = [pytest.mark.slow("extended"), needs_broker]
 
 SMALL = 48
 FULL = int(os.environ.get("AKSHI_BATCH_INPUTS", "20000"))

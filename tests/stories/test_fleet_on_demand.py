@@ -12,7 +12,7 @@ from tests.forks import running_fleet
 from tests.promises import world
 from tests.promises.world import Node, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 # A node whose links are idle after two seconds instead of three minutes.
 IMPATIENT = """import sys

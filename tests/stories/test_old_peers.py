@@ -7,7 +7,7 @@ import pytest
 from tests.releases.nodes import Node, python_of, wait_for
 from tests.releases.record import dialling, new_node, trust
 
-pytestmark = pytest.mark.slow("releases")
+pytestmark = pytest.mark.slow("releases_extended")
 
 TOO_OLD = "57baee13"
 OLDEST = "0d406cc91"

@@ -11,7 +11,7 @@ from tests.releases.assistant_home import scripted_model
 from tests.releases.nodes import Node
 from tests.sandbox.reader.photo_files import jpeg, quarters, read_png
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 ROUTE = '[[router.routes]]\nname = "local"\nprovider = "openai"\nmodel = "scripted"\n'
 
 

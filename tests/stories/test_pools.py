@@ -305,6 +305,7 @@ def test_a_pool_drains_and_resumes(acme):
     assert sender.client.call(tasks.cancel, nobody["id"])["final"]
 
 
+@pytest.mark.job("extended")
 @needs_broker
 def test_pool_completes_tasks_despite_unready_and_killed_members(acme):
     hq, members, pids, join_again = acme

@@ -17,7 +17,7 @@ from testnet.processes import COMMAND, NodeProcess
 from tests.forks import Fork
 from tests.promises import world
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 SIZE = 72
 # An input waits at the gate before it acts, so no POST is in flight when the member is killed.

@@ -26,7 +26,7 @@ from tests.promises.world import wait_until
 from tests.stories.phone import TOPIC, messages, ntfy
 from tests.testnet.pair import reserved_port
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 ASSISTANT = "server/assistant"
 BRIEFING = "1. The ferry is late.\n2. The library opens on Sundays."
 

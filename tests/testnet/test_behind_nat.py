@@ -5,7 +5,7 @@ import pytest
 from tests.brokers import needs_broker
 from tests.testnet.namespaces import in_namespaces, needs_routers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 
 @needs_broker

@@ -88,5 +88,6 @@ def _is_done(sender: Site, name: str, *calls: list[str]) -> bool:
     return task["final"]
 
 
+@pytest.mark.job("extended")
 def test_question_and_reply_survive_a_crash_at_sampled_kill_points(tmp_path: Path) -> None:
     die_during_questions(tmp_path, step=QUESTION_STEP)

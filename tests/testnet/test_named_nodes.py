@@ -12,7 +12,7 @@ from akshi_mesh.features.task import operations as tasks
 from testnet.processes import agent, wait_for
 from testnet.pytest_plugin import akshi_testnet  # noqa: F401 - a fixture
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 
 def test_named_nodes_have_only_the_given_trust(akshi_testnet, tmp_path):  # noqa: F811

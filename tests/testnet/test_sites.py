@@ -5,7 +5,7 @@ import pytest
 from tests.brokers import needs_broker
 from tests.testnet.namespaces import in_namespaces, needs_routers
 
-pytestmark = [pytest.mark.slow, needs_broker, needs_routers]
+pytestmark = [pytest.mark.slow("extended"), needs_broker, needs_routers]
 
 
 def test_the_members_of_two_sites_work_together() -> None:

@@ -20,7 +20,7 @@ from tests.promises.world import typed
 from tests.testnet.forked_launcher import WITH_FORKS
 from tests.testnet.pair import descendants, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 LIMIT_S = 120.0
 SIGNAL_AFTER_THE_LINES = """

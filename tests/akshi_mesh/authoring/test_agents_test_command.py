@@ -10,7 +10,7 @@ import pytest
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.sources import ROOT
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 CLERK = """\
 import sys

@@ -19,7 +19,7 @@ from tests.akshi_mesh.features.agents.project_files import write
 from tests.package_indexes import serving_index, use_indexes
 from tests.uv_projects import AGENT, locked_here, project, script, uv
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 MANUAL = Path(__file__).parents[3] / "docs/reference/libraries.md"
 P = "pyproject.toml"

@@ -19,7 +19,7 @@ from sandbox.agent_spec import AgentSpec
 from tests.environments import agent_needing, publish, use_wheels
 from tests.package_indexes import serving_index, use_indexes
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 BUILD = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
 BACKEND = """\

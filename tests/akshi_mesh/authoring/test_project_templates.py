@@ -46,6 +46,7 @@ SIZE_MAX = {"python": 20 << 20, "js": 2 << 20, "c": 16 << 10, "rust": 128 << 10}
 # An interpreter imports the whole interface; a linker drops unused imports.
 IMPORTS_ONLY_WHAT_IT_CALLS = {"c", "rust"}
 BUILDS_THE_SAME_TWICE = {"c", "rust"}
+SLOW = {"c", "python"}  # the first build compiles a whole C library or interpreter
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +80,13 @@ def require(language: str) -> None:
         pytest.skip(why)
 
 
-@pytest.fixture(scope="module", params=sorted(LANGUAGES))
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param(language, marks=pytest.mark.job("extended") if language in SLOW else ())
+        for language in sorted(LANGUAGES)
+    ],
+)
 def built(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Built]:

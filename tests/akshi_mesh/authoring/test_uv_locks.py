@@ -29,7 +29,7 @@ from tests.environments import use_wheels
 from tests.package_indexes import serving_index, use_indexes
 from tests.uv_projects import AGENT, locked_here, project, script, uv
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 P = "pyproject.toml"
 WINDOWS = "py3-none-win_amd64"

@@ -126,6 +126,7 @@ done
 """
 
 
+@pytest.mark.job("extended")
 def test_service_waits_for_listen_address_but_interactive_run_fails_immediately(session):
     """This runs in a network namespace that has only the addresses that the test assigns."""
     home = session.home.path

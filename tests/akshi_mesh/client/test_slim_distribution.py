@@ -95,6 +95,7 @@ def test_client_survives_a_fork(python, env, scenario, tmp_path):
     run(python, "-I", HERE / "forking_program.py", scenario, *node, cwd=tmp_path)
 
 
+@pytest.mark.job("extended")
 def test_examples_pass_on_the_mock_host_and_have_types(python, tmp_path):
     examples = ("field_stations", "two_companies")
     for example in examples:

@@ -206,6 +206,7 @@ def is_killed_in_start(old, at_step):
         os._exit(1)
 
 
+@pytest.mark.job("extended")
 @pytest.mark.slow
 def test_upgrade_survives_a_kill_at_every_step(tmp_path):
     text = ECHO + ECHO.replace('"echo"', '"newer"') + 'defaults = "0.3"\n'

@@ -81,7 +81,7 @@ def skip_or_fail(missing: ToolMissing) -> None:
     pytest.skip(why)
 
 
-@pytest.mark.parametrize("language", ["rust", "c"])
+@pytest.mark.parametrize("language", ["rust", pytest.param("c", marks=pytest.mark.job("extended"))])
 def test_howto_example_compiles_and_runs_as_an_agent(
     engine: WasmEngine, language: str, tmp_path: Path
 ) -> None:

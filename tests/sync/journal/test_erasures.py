@@ -326,6 +326,7 @@ def test_upgraded_peer_fills_two_gaps_that_one_batch_covers(mesh):
 # --- scale and chance -----------------------------------------------------------------------------
 
 
+@pytest.mark.job("extended")
 def test_log_with_10_000_erased_entries_syncs_to_a_new_peer(mesh):
     ann, bob, _ = mesh.nodes
     texts = numbered(11_000)

@@ -24,7 +24,7 @@ from sandbox.rules.budget import Money
 from tests.akshi_mesh.assistant.everyday.everyday_model import everyday_model
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 KEY = "sk-Zq81hTTx0wkeLLm29vbQ77"
 DONE = TrialResult("milk", [], False, 2.0, "Added.", [], "")

@@ -163,6 +163,7 @@ def test_proxy_agent_makes_host_calls_only_for_its_owner(node: Node, tmp_path: P
     assert dev(node, caller, order)[0]["text"] == '["ok", "false"]'
 
 
+@pytest.mark.job("extended")
 def test_dev_fails_task_when_import_loops_forever(node: Node, tmp_path: Path) -> None:
     endless = tmp_path / "endless.py"
     endless.write_text("while True:\n    pass\n")

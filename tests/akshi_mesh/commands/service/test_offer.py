@@ -18,7 +18,7 @@ from testnet.processes import COMMAND
 from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes", first=True)
+pytestmark = pytest.mark.slow("extended", first=True)
 
 KEY_FROM_SHELL = """
 [[router.routes]]

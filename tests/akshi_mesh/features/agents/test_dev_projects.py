@@ -25,7 +25,7 @@ from testnet.processes import COMMAND
 from tests.promises import world
 from tests.sandbox.fakes import spec
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 PLAIN = ("--tier", "2", "--plain")
 STOPS = "    word = stone.WORD + text\n    breakpoint()\n    return word.upper()\n"

@@ -119,7 +119,7 @@ def test_backup_has_the_projects_code(project, tmp_path, tier):
     assert uses_project(restored / "quotes.py")
 
 
-@pytest.mark.slow("processes")
+@pytest.mark.job("extended")
 @pytest.mark.parametrize("tier", ["1", "2"])
 def test_two_agents_use_the_projects_code_and_libraries(node, project, tmp_path, monkeypatch, tier):
     publish(use_wheels(monkeypatch, tmp_path / "wheels"), "stone", "1.0")

@@ -171,6 +171,7 @@ def test_holder_that_lost_its_copy_gets_it_again_on_the_next_link(directory):
         world.wait_until(lambda: held(mesh.laptop), "the copy")
 
 
+@pytest.mark.job("extended")
 @pytest.mark.parametrize(
     ("victim", "step"),
     [("server", "server/copies/own/new-*"), ("server", "laptop/**/incoming/*"), ("laptop", "")],

@@ -29,7 +29,7 @@ from sync.support import RELEASE
 from tests.akshi_mesh.features.backups.sealed_parts import deliver, flip_bit
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 CODE = format_recovery_code(bytes(16))
 

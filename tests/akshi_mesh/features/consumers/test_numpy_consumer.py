@@ -5,7 +5,7 @@ import pytest
 from tests.akshi_mesh.features.consumers.numpy_consumer import CALL_COUNT, check_kills
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = [pytest.mark.slow("processes"), needs_jail]
+pytestmark = [pytest.mark.slow("extended"), needs_jail]
 
 AT_CALLS = [f"{when} call {number}" for number in range(CALL_COUNT) for when in ("before", "after")]
 

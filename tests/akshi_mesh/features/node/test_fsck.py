@@ -94,6 +94,7 @@ def test_journal_reader_lists_reads_and_verifies_store(tmp_path: Path) -> None:
     assert f"{ENTRIES} of {ENTRIES} entries proven" in report["findings"][0]["why"]
 
 
+@pytest.mark.job("extended")
 def test_repair_works_for_every_damaged_page(tmp_path: Path) -> None:
     """Corruption in any used page is detected. After the repair, data is valid or reported lost."""
     path = tmp_path / "node.db"

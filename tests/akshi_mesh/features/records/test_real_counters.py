@@ -72,6 +72,7 @@ def killed(node, moment, dice):
     assert bool(kills) == (moment != "never")
 
 
+@pytest.mark.job("extended")
 def test_offline_depots_each_lend_one_of_ten_across_kills_and_a_hub_upgrade():
     dice = Random(135)
     with world.directory() as parent:

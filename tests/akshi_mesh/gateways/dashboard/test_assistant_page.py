@@ -17,7 +17,7 @@ from tests.obedient_model import call, obedient_model
 from tests.promises import world
 from tests.testnet.pair import reserved_port
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 # ruff: noqa: F811 - fixtures of another file
 

@@ -21,7 +21,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (
 from tests.akshi_mesh.gateways.dashboard.chat_page import say
 from tests.promises.world import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 # ruff: noqa: F811 - fixtures of another file
 

@@ -163,7 +163,7 @@ def test_audit_log_does_not_say_that_a_failed_request_was_sent(page, node):
     expect(page.locator("main")).not_to_contain_text("sent a request")
 
 
-@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.job("stories")), 1, 2])
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.job("extended")), 1, 2])
 def test_generated_permissions_and_rules_are_found_and_removed(page, node, mesh, seed):
     chance = random.Random(seed)
     requests = [

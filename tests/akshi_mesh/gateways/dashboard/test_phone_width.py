@@ -25,7 +25,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (  # noqa: F401 - fixtur
 from tests.obedient_model import call, obedient_model
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 # ruff: noqa: F811 - fixtures of another file
 

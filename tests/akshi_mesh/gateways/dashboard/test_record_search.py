@@ -87,6 +87,7 @@ def test_customer_is_found_from_home_and_exported(page, size):
     picture(page, "record")
 
 
+@pytest.mark.job("extended")
 def test_home_and_sorted_table_are_accessible(page):
     expect(page.get_by_text("20,000 records")).to_be_visible()
     assert list(find_problems(page)) == []
