@@ -22,7 +22,7 @@ from sync.errors import PeerTooOld
 from sync.messages import Hello
 from sync.sql import SqlConnection
 
-RELEASE: Final = "0.12.0"  # as in pyproject.toml; reading a package's metadata loads 40 modules
+RELEASE: Final = "0.13.0"  # as in pyproject.toml; reading a package's metadata loads 40 modules
 UNNAMED_RELEASE: Final = "0.1.0"  # assumed when a hello has no release
 OLDEST_RELEASE: Final = "0.11"
 

@@ -521,6 +521,10 @@ def _stopped_agents(_database: Database) -> None:
     """
 
 
+def _release_0_13(_database: Database) -> None:
+    """Format 38: the tables of release 0.13."""
+
+
 def _mark_agents(database: Database, kind: str) -> None:
     """Mark the agents that have run, and the home, whose first start marks its other agents."""
     database.execute(KEPT_DEFAULTS)
@@ -580,6 +584,7 @@ STEPS: Final[tuple[Callable[[Database], None], ...]] = (
     _record_queries,
     mark_old_home,
     _stopped_agents,
+    _release_0_13,
 )
 FORMAT: Final = len(STEPS)
 OLD_HOME_FORMAT_MAX: Final = STEPS.index(mark_old_home)  # the format of release 0.11
