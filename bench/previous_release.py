@@ -17,7 +17,7 @@ from bench.figure import Promise, Sample
 from bench.local_node import pss_mb, temporary_directory
 from testnet.processes import COMMAND, NodeProcess, agent
 
-RELEASE = "0d406cc91"  # version 0.11
+RELEASE = "d35eab6d8"  # version 0.12
 STARTS = 45
 
 

@@ -36,6 +36,7 @@ VERSIONS = {  # oldest first
     "0007e003": "0.9.0",
     "57baee13": "0.10.0",
     "0d406cc91": "0.11.0",
+    "d35eab6d8": "0.12.0",
 }
 PREVIOUS = list(VERSIONS)[-1]  # the release that links with this one, and whose pages still run
 PASSPHRASE = "the backup of a fixture keeps nothing secret"
