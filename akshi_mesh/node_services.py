@@ -64,7 +64,6 @@ from sync.engine import SyncEngine
 from sync.journal.engine import JournalEngine
 from sync.journal.store import JournalStore
 from sync.storage.database import Database
-from sync.support import Feature
 from sync.tasks.engine import TaskEngine
 from sync.tasks.events import TaskLimits, TaskObserver
 
@@ -253,7 +252,6 @@ class NodeServices(NodeContext):
             self.trust,
             client_of=self.tasks.sent.client_of,
             is_unrestricted=lambda key: self.devices.is_unrestricted(key),
-            has_peer_caps=lambda key: self.mesh.support.supports(key, Feature.PEER_CAPS),
         )
         self.permissions = permissions
         self._agent_host = AgentHost(

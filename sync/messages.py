@@ -2,8 +2,8 @@
 
 Each message has a type byte, whose high nibble selects its transport class.
 
-    0x10 HELLO     {1: 16-byte epoch that identifies this process run, 2: newest supported
-                    attestation version, 3: release, 4: feature names, 5: current time}
+    0x10 HELLO     {1: 16-byte epoch that identifies this process run, 3: release,
+                    4: feature names, 5: current time, 6: generation}
     0x20 ENVELOPE  one signed envelope
     0x30 SYNC      one journal message
 """
@@ -21,15 +21,12 @@ ENVELOPE: Final = 0x20
 SYNC: Final = 0x30
 EPOCH_BYTES: Final = 16
 _EPOCH: Final = 1
-_ATTESTATIONS: Final = 2
 _RELEASE: Final = 3
 _FEATURES: Final = 4
 _TIME: Final = 5
 _GENERATION: Final = 6
 FEATURES_MAX: Final = 256  # feature names read per hello; bounded because they are stored
 _WORD: Final = re.compile(r"[a-z0-9][a-z0-9.+-]{0,31}")  # safe to show on a terminal
-# Attestation version 2 is signed by both the node and the agent; version 1 only by the node.
-MUTUAL: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +72,7 @@ def pack_hello(
     support = {} if release is None else {_RELEASE: release, _FEATURES: sorted(features)}
     time = {} if wall_ms is None else {_TIME: wall_ms}
     restored = {_GENERATION: generation} if generation else {}
-    return cbor.dumps({_EPOCH: epoch, _ATTESTATIONS: MUTUAL, **support, **time, **restored})
+    return cbor.dumps({_EPOCH: epoch, **support, **time, **restored})
 
 
 def unpack_hello(body: bytes) -> Hello:

@@ -24,21 +24,11 @@ from sync.sql import SqlConnection
 
 RELEASE: Final = "0.13.0"  # as in pyproject.toml; reading a package's metadata loads 40 modules
 UNNAMED_RELEASE: Final = "0.1.0"  # assumed when a hello has no release
-OLDEST_RELEASE: Final = "0.11"
+OLDEST_RELEASE: Final = "0.12"
 
 # Every release that this node links with has these features, so nothing here checks for them. The
-# hello lists them because release 0.11 does check, and falls back to its oldest protocol.
-BASE_FEATURES: Final = frozenset(
-    """
-    agent-entries all-writers always attended calls chat-commands choices confirmations copies
-    copy-labels delegation deploy deploy-errors device-groups device-journals device-upkeep
-    devices files fleets forget fragments generations journal-delivery journal-erasures
-    journal-holes journal-ranges journal-tallies long-tasks mail member-journals named-journals
-    native-packages package-memory pieces pool-batches pools postgres posts private-facts
-    private-reminders public-facts questions quiet-links readiness reasons record-erasures
-    record-operations silent-posts steps streams wide-circuits windows
-    """.split()  # noqa: SIM905 - a list would take 52 lines
-)
+# hello lists them because release 0.12 does check.
+BASE_FEATURES: Final = frozenset({"copy-files", "journal-trees", "peer-caps"})
 
 SCHEMA: Final = """CREATE TABLE IF NOT EXISTS peer_support (
     peer BLOB PRIMARY KEY,
@@ -54,10 +44,6 @@ class Feature(Enum):
         wire_name: The name under which a node advertises the feature.
         ability: A phrase for error messages that completes "the peer cannot ...".
     """
-
-    COPY_FILES = ("copy-files", "hold the files of a copy")
-    PEER_CAPS = ("peer-caps", "apply a token's peer: capability")
-    JOURNAL_TREES = ("journal-trees", "apply the erasures and removals of a journal's tree")
 
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name
@@ -150,8 +136,8 @@ class PeerSupport:
     def scope_for(self, peer: bytes, scope: Scope, chain: Sequence[str], *, is_pool: bool) -> Scope:
         """Return `scope` as it is sent to the node or pool `peer`, in a task that has `chain`.
 
-        An older node would reject `peer:DID`, and a pool may have one. Any other node only gets
-        those that name it or a node in the chain, so a supplier does not learn of the others.
+        A pool gets no `peer:DID`. A node only gets those that name it or a node in the chain, so a
+        supplier does not learn of the others.
 
         One that names a node in the chain marks capabilities that the token does not have. Without
         the mark they would count on the token's own node, so they never travel without it.
@@ -160,7 +146,7 @@ class PeerSupport:
             return scope
         hops = {hop.partition("/")[0] for hop in chain}
         nodes: set[str] = set()
-        if not (is_pool or self.lacks(peer, Feature.PEER_CAPS)):
+        if not is_pool:
             nodes = {str(Did(peer)), *hops}
         elif any(cap.names_peer and cap.scope in hops for cap in scope.caps):
             return NOTHING

@@ -20,7 +20,6 @@ from sync.journal.link import JournalLink
 from sync.journal.messages import KEPT_MAX, AskApplied, Effect, ErasuresApplied, Forecast
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
-from sync.journal.terms import Mark
 from sync.journal.tree.forecast import combined
 from sync.journal.tree.trees import JournalTrees
 
@@ -188,11 +187,9 @@ class ErasureConfirmations:
         return [link.send_effect(answer)]
 
     def _forecast(self, link: JournalLink, log: Log, below: Mapping[bytes, int]) -> Forecast | None:
-        """Return the forecast for this node and the downstreams `below`, if the peer reads one."""
+        """Return the forecast for this node and the downstreams `below`, on a link of a tree."""
         journal = base_journal(log.name.journal)
-        # Release 0.11 would refuse the whole message, and it never sets these marks.
-        has_position = link.their_terms.marks_of(journal) & (Mark.UPSTREAM | Mark.DOWNSTREAM)
-        if not (has_position and self.trees.is_tree_link(journal, link.peer)):
+        if not self.trees.is_tree_link(journal, link.peer):
             return None
         theirs = (
             self._forecasts.get((log.id, peer), Forecast(confirmed, 0))

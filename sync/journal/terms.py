@@ -20,7 +20,7 @@ class JournalNode(NamedTuple):
 
 
 class Mark(IntFlag):
-    """The bits of a journal's byte in `Names.marks`. Release 0.11 knows the first three."""
+    """The bits of a journal's byte in `Names.marks`."""
 
     READ_ONLY = 1
     TRIMMED = 2

@@ -24,8 +24,12 @@ from sync.support import (
 ROOT = Path(__file__).parents[2]
 ME, BOB, EPOCH = b"m" * 32, b"b" * 32, bytes(16)
 FIRST_RELEASE = unpack_hello(cbor.dumps({1: EPOCH}))
-PREVIOUS_RELEASE = unpack_hello(pack_hello(EPOCH, "0.11.0", BASE_FEATURES))
+PREVIOUS_RELEASE = unpack_hello(pack_hello(EPOCH, "0.12.0", BASE_FEATURES))
 TODAY = unpack_hello(pack_hello(EPOCH, RELEASE, FEATURE_NAMES))
+
+
+class NextFeature(Feature):
+    FLYING = ("flying", "fly")
 
 
 @pytest.fixture
@@ -38,27 +42,26 @@ def database(tmp_path):
 def test_peer_is_refused_with_upgrade_hint_until_it_advertises_feature(database):
     support = PeerSupport(database, me=ME)
     support.remember(BOB, PREVIOUS_RELEASE)
-    with pytest.raises(
-        PeerTooOld, match=r"bob runs release 0\.11\.0, which cannot hold"
-    ) as refused:
-        support.require(BOB, Feature.COPY_FILES, name="bob")
+    with pytest.raises(PeerTooOld, match=r"bob runs release 0\.12\.0, which cannot fly") as refused:
+        support.require(BOB, NextFeature.FLYING, name="bob")
     assert f"upgrade bob to akshi-mesh {RELEASE}" in refused.value.hint
 
-    support.remember(BOB, unpack_hello(pack_hello(EPOCH, RELEASE, ["copy-files"])))
-    assert support.supports(BOB, Feature.COPY_FILES)
+    support.remember(BOB, unpack_hello(pack_hello(EPOCH, RELEASE, ["flying"])))
+    assert support.supports(BOB, NextFeature.FLYING)
 
 
 def test_support_is_unknown_for_a_peer_that_never_connected(database):
     support = PeerSupport(database, me=ME)
-    assert not support.supports(BOB, Feature.COPY_FILES)
-    assert not support.lacks(BOB, Feature.COPY_FILES)
+    assert not support.supports(BOB, NextFeature.FLYING)
+    assert not support.lacks(BOB, NextFeature.FLYING)
     assert not support.is_too_old(BOB)
     assert not support.is_recent(BOB)
 
 
-def test_peer_is_too_old_until_its_next_hello_names_a_recent_release(database):
+@pytest.mark.parametrize("hello", [FIRST_RELEASE, unpack_hello(pack_hello(EPOCH, "0.11.0"))])
+def test_peer_is_too_old_until_its_next_hello_names_a_recent_release(database, hello):
     support = PeerSupport(database, me=ME)
-    support.remember(BOB, FIRST_RELEASE)
+    support.remember(BOB, hello)
     assert (support.is_too_old(BOB), support.is_recent(BOB)) == (True, False)
     support.remember(BOB, PREVIOUS_RELEASE)
     assert (support.is_too_old(BOB), support.is_recent(BOB)) == (False, True)
@@ -67,11 +70,6 @@ def test_peer_is_too_old_until_its_next_hello_names_a_recent_release(database):
 def test_releases_are_compared_as_numbers():
     assert all(is_before(release, "0.11") for release in (None, "x", "9", "0.2.0", "0.10.9"))
     assert not any(is_before(release, "0.11") for release in ("0.11.0", "0.100.0", "1.0.0rc1"))
-
-
-def test_hello_has_all_that_release_0_11_checks_for():
-    assert len(BASE_FEATURES) == 52
-    assert cbor.loads(pack_hello(EPOCH, RELEASE, FEATURE_NAMES))[2] == 2
 
 
 @given(st.text() | st.integers(0, 9), st.lists(st.text() | st.binary()) | st.text())

@@ -333,7 +333,7 @@ def _show_devices(session: Session, shared: SharedJournal, entries: str) -> None
     text = f"{shared.journal} ({entries}) is shared with your devices: {devices}"
     session.answer(shared, text=text)
     if shared.devices and not session.as_json:
-        output.note("a device that already uses this name, or runs 0.7, only lists an offer")
+        output.note("a device that already uses this name only lists an offer")
 
 
 def _show_kept(session: Session, shared: SharedJournal, entries: str) -> None:

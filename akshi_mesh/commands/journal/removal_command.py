@@ -87,8 +87,6 @@ def _report(session: Session, done: WriterRemoval) -> None:
     lines += [f"{name}: has the ruling" for name in done.informed]
     lines += [f"{name}: is offline or busy, and gets it later" for name in done.waiting]
     session.answer(done, text=lines)
-    for name in done.outdated:
-        output.note(f"{name} runs a release that ignores the ruling; upgrade it")
     if done.equals:
         output.note(f"{_listed(list(done.equals))}: an equal waits for its owner's consent")
         for undone in done.journals:

@@ -1,6 +1,6 @@
 """Stop `restart` from cutting off peers that only the running release can link with."""
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import Refused
@@ -9,23 +9,22 @@ from sync.support import OLDEST_RELEASE, RELEASE, is_before
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import NodeStatus
 
-_FIRST_TO_REFUSE: Final = "0.12"  # the first release that refuses those before `OLDEST_RELEASE`
-
 
 def check_old_peers(status: NodeStatus, *, is_agreed: bool) -> None:
     """Name the peers that an upgrade of the running node would cut off.
 
-    `status` may come from any earlier release, so only its oldest fields are read.
+    `status` may come from any earlier release, so a peer may lack the newer keys.
 
     Raises:
         Refused: There are such peers, and the owner has not agreed.
     """
-    if not is_before(status["version"], _FIRST_TO_REFUSE):
+    if not is_before(status["version"], RELEASE):
         return
     names = [
         f"{peer['name'] or peer['did']} ({release})"
         for peer in status["peers"]
         if (release := peer.get("release")) and is_before(release, OLDEST_RELEASE)
+        if peer.get("cause") != "release"  # the running node has already cut that one off
     ]
     if not names:
         return

@@ -109,9 +109,7 @@ class Remote:
         first, *rest = parts_of(task) or [{}]
         facts = (first.get("metadata") or {}).get(KEY)
         if not isinstance(facts, dict):
-            raise CommandFailed(
-                f"{self._target} is not a coding agent, or its node is older than 0.4"
-            )
+            raise CommandFailed(f"{self._target} is not a coding agent")
         return facts, session.node().download(task["id"], rest[0]) if rest else b""
 
 

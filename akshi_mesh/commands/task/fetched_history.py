@@ -1,8 +1,8 @@
 """Keep every commit that `task checkout` has fetched.
 
 Usually the workspace's new tip descends from the last fetched one. It does not if the agent has
-amended or reset its commits, or if the fetched commit was a temporary snapshot (a 0.4 node makes no
-other kind). Then a merge commit joins the two, with exactly the files of the new tip.
+amended or reset its commits, or if the fetched commit was a temporary snapshot. Then a merge commit
+joins the two, with exactly the files of the new tip.
 
 A recreated workspace never had the earlier files, so such a merge would delete them. In that case,
 and when the owner's own commits are involved, the histories stay separate.

@@ -108,12 +108,11 @@ def unpack_answer(body: bytes) -> DirectoryAnswer:
 def _health(facts: object) -> AgentHealth | None:
     """Parse an entry's health field. Return None if it is missing or malformed."""
     match facts:
-        case [str(state), str(version), int(running), int(waiting), *more]:
+        case [str(state), str(version), int(running), int(waiting), int(parked), *_]:
             is_version = not version or VERSION_PATTERN.fullmatch(version)
             if _STATE.fullmatch(state) and is_version and min(running, waiting) >= 0:
-                parked = more[0] if more and type(more[0]) is int else 0  # 0.2 omits it
                 parked = parked if 0 <= parked <= running else 0
-                return AgentHealth(state, version, int(running), int(waiting), parked)
+                return AgentHealth(state, version, int(running), int(waiting), int(parked))
     return None
 
 

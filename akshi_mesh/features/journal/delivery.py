@@ -124,7 +124,7 @@ class JournalDelivery:
         discarded = [self._discarded.in_journal(key, journal) for key in keys]
         unstored = sorted(set[EntryPlace]().union(*discarded))
         for key in keys:
-            unstored = self._missing(key, journal, unstored)
+            unstored = self._missing(key, unstored)
         singles = {*set.intersection(*awaiting), *unstored}
         return entries + [(log, seq, seq + 1) for log, seq in singles]
 
@@ -155,7 +155,7 @@ class JournalDelivery:
             missing = places
             refused = {key: self._refusal(journal, key) for key in keys}
             for key in keys:  # each peer removes the entries that it has from `missing`
-                unconfirmed = set(self._missing(key, journal, missing))
+                unconfirmed = set(self._missing(key, missing))
                 awaited = self._files.missing_files(missing, key) if files else set()
                 # Even if this peer will never fetch them, another keeper may.
                 if awaited and not refused[key]:
@@ -172,7 +172,7 @@ class JournalDelivery:
                 pause_s = min(2 * pause_s, AGAIN_MAX_S)
                 again_s = trio.current_time() + pause_s
             for key in keys:
-                logs = {place.log for place in self._missing(key, journal, missing)}
+                logs = {place.log for place in self._missing(key, missing)}
                 self._ask(key, logs, is_waiting=wait_s > 0, again=is_overdue and bool(logs))
             if trio.current_time() >= end_s:
                 return False
@@ -204,14 +204,14 @@ class JournalDelivery:
         Waiting for another keeper would never end, because a member hands its entries to only one.
         """
         for key in keys:
-            places = self._missing(key, journal, places)  # the others only wait for their files
+            places = self._missing(key, places)  # the others only wait for their files
         for key in keys:
-            if discarded := self._discarded.among(key, journal, places):
+            if discarded := self._discarded.among(key, places):
                 raise self._discarded.refusal(self._trust.name_of(key), journal, min(discarded))
 
-    def _missing(self, key: bytes, journal: str, places: Sequence[EntryPlace]) -> list[EntryPlace]:
+    def _missing(self, key: bytes, places: Sequence[EntryPlace]) -> list[EntryPlace]:
         """Return the `places` that the peer `key` has discarded, or has not confirmed."""
-        discarded = self._discarded.among(key, journal, places)
+        discarded = self._discarded.among(key, places)
         copies = {log: self._logs.copy_of(key, log) for log in {place.log for place in places}}
         return [
             place for place in places if place in discarded or not copies[place.log].has(place.seq)

@@ -9,7 +9,7 @@ condition under which the owner should follow it.
 """
 
 import shlex
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cache
 from typing import Final, NamedTuple, assert_never
@@ -97,7 +97,6 @@ class DifferenceReports:
     database: Database
     engine: JournalEngine
     trust: TrustedNodes
-    ignores_rulings: Callable[[bytes], bool] = lambda _peer: False  # true for release 0.11
 
     def groups(self, peer: bytes) -> list[DifferenceGroup]:
         """Return the last known differences with `peer` whose authors are known."""
@@ -180,18 +179,12 @@ class DifferenceReports:
 
     def _gap(self, group: DifferenceGroup) -> PeerGap:
         text, hint, is_warning = self._wording(group)
-        kind = _KINDS[group.remedy]
-        if self._is_outdated(group):
-            kind = "outdated"
-            peer = self.name_of(group.peer)
-            text = f"{self._counts(group)}, because {peer} runs a release that ignores removals"
-            hint = f"upgrade {peer}"
         if group.is_acknowledged:
             text, hint, is_warning = GapWording(f"{text} (acknowledged)", "", is_warning=False)
         return {
             "text": text,
             "hint": hint,
-            "kind": kind,
+            "kind": _KINDS[group.remedy],
             "journal": group.journal,
             "authors": [str(Did(node)) for node in group.nodes[:SHOWN_MAX]],
             "author_count": len(group.differences),
@@ -201,11 +194,6 @@ class DifferenceReports:
             "is_acknowledged": group.is_acknowledged,
             "is_warning": is_warning,
         }
-
-    def _is_outdated(self, group: DifferenceGroup) -> bool:
-        removed = self.engine.trees.removed(group.journal)
-        is_undone = group.shown_here < group.shown_there and removed.issuperset(group.nodes)
-        return is_undone and self.ignores_rulings(group.peer)
 
     def _wording(self, group: DifferenceGroup) -> GapWording:
         peer = self.name_of(group.peer)

@@ -1,9 +1,7 @@
 """Find this node's writes that a peer has discarded, because it had erased them or their record.
 
 A peer lists them in its confirmation (`sync/journal/tables/discards.py`), so the answer does not
-depend on when its erasure arrives. The stored confirmations of a peer that last ran a release
-before 0.11 have no such list. There, the only evidence is its signed erasure of the record, which
-does not say whether a patch came too late. So all patches of that record count as discarded.
+depend on when its erasure arrives.
 """
 
 from collections.abc import Collection, Sequence
@@ -14,10 +12,7 @@ from sync.journal.content import erasable_record
 from sync.journal.entry import EntryPlace
 from sync.journal.tables.erased_records import (
     erased_record_at,
-    has_retired_any,
-    is_retired_by,
     places_erased_by,
-    places_retired_by,
 )
 
 if TYPE_CHECKING:
@@ -28,29 +23,20 @@ class DiscardedWrites:
     """Answers for the entries that this node and its agents wrote."""
 
     def __init__(self, mesh: SyncEngine) -> None:
-        self._mesh = mesh
         self._store = mesh.journals.store
         self._db = self._store.database
         self._logs = mesh.journals.delivered
 
-    def among(self, peer: bytes, journal: str, places: Sequence[EntryPlace]) -> set[EntryPlace]:
+    def among(self, peer: bytes, places: Sequence[EntryPlace]) -> set[EntryPlace]:
         """Return the `places` that `peer` has discarded."""
-        if self._erases_silently(peer, journal):
-            return {
-                place
-                for place in places
-                if is_retired_by(self._db, journal, self._record_of(journal, place), peer)
-            }
         logs = {place.log for place in places}
         indexes = {log_id: self._logs.discards.by_peer(peer, log_id) for log_id in logs}
         return {place for place in places if place.seq in indexes[place.log]}
 
     def in_journal(self, peer: bytes, journal: str) -> set[EntryPlace]:
         """Return all that `peer` has discarded in `journal`."""
-        if not self._erases_silently(peer, journal):
-            logs = self._logs.discards.in_journal(peer, journal)
-            return {EntryPlace(log_id, seq) for log_id, indexes in logs.items() for seq in indexes}
-        return self._own(journal, places_retired_by(self._db, journal, peer))
+        logs = self._logs.discards.in_journal(peer, journal)
+        return {EntryPlace(log_id, seq) for log_id, indexes in logs.items() for seq in indexes}
 
     def erased_by(self, peers: Collection[bytes], journal: str, record_id: str) -> set[EntryPlace]:
         """Return the patches of a record whose erasure one of `peers` signed.
@@ -68,11 +54,6 @@ class DiscardedWrites:
             return Denied(why, hint="if it is still needed, write it again")
         why = f"{name} has erased record {record_id!r} of {journal!r}, and does not keep this write"
         return Denied(why, hint="if its values are still needed, write them to a new record")
-
-    def _erases_silently(self, peer: bytes, journal: str) -> bool:
-        """Return whether `peer` has erased a record, and is too old to list what it discards."""
-        is_older = self._mesh.support.is_too_old(peer)
-        return is_older and has_retired_any(self._db, journal, peer)
 
     def _own(self, journal: str, rows: list[tuple[bytes, int]]) -> set[EntryPlace]:
         """Return the places in `rows`, if this node wrote them. A peer can name any."""

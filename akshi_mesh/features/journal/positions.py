@@ -16,7 +16,6 @@ from akshi_mesh.presentation.human import plural
 from identity.permissions import JOURNAL_ACTS, Right
 from sandbox.formats.hints import run_on
 from sync.journal.terms import Mark
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from sync.engine import SyncEngine
@@ -60,7 +59,7 @@ class TreePositions:
     def remarks(self, peer: bytes) -> Iterator[str]:
         """Yield the command that would make a link from an invitation part of a tree."""
         entry = self.trust.store.get(peer)
-        if entry is None or not self.mesh.support.supports(peer, Feature.JOURNAL_TREES):
+        if entry is None:
             return
         name = shlex.quote(self.trust.name_of(peer))
         for right in sorted(entry.rights):

@@ -29,7 +29,6 @@ from sync.journal.check import kept_membership
 from sync.journal.entry import EntryPlace
 from sync.journal.store import JournalStore
 from sync.journal.tree.view import TreeView
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.service import JournalService
@@ -178,8 +177,6 @@ class WriterRemover:
 
         holders = self._holders(rulings, node)
         informed = {peer for peer, has_all in holders.items() if has_all}
-        support = self._mesh.support
-        outdated = {peer for peer in holders if support.lacks(peer, Feature.JOURNAL_TREES)}
         equals = {
             peer
             for journal in rulings
@@ -191,7 +188,6 @@ class WriterRemover:
             informed=names(informed),
             waiting=names(set(holders) - informed),
             equals=names(equals),
-            outdated=names(outdated),
         )
 
 

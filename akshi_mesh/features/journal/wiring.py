@@ -21,7 +21,6 @@ from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import now, settled_ms
 from sync.journal.view import JournalView
 from sync.search import SearchIndex
-from sync.support import Feature
 from sync.tag_index import TagIndex
 
 if TYPE_CHECKING:
@@ -105,11 +104,9 @@ def _author_name(node: NodeContext, public_key: bytes) -> str:
 def _build_gaps(node: NodeContext, trimmer: JournalTrimmer) -> JournalGaps:
     from akshi_mesh.features.journal.gaps import JournalGaps
 
-    support = node.mesh.support
     gaps = JournalGaps(
         node.database, node.mesh.journals, trimmer, trust=node.trust, journals=trimmer.journals
     )
-    gaps.differences.ignores_rulings = lambda peer: support.lacks(peer, Feature.JOURNAL_TREES)
     node.warnings.append(gaps.status_lines)
     return gaps
 

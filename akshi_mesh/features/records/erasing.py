@@ -262,14 +262,11 @@ class RecordEraser:
     def _may_keep_more(self, key: bytes) -> bool:
         """Return whether a peer has entries that are missing here, and cannot check them itself.
 
-        No peer knows which field was erased, and a release before 0.11 confirmed without checking.
+        No peer knows which field was erased.
         """
-        engine = self._mesh.journals
-        if self._mesh.support.is_too_old(key):
-            return True
         return self.field is not None and any(
             found.author.journal == self.journal and found.is_short_here
-            for found in engine.tallies.with_peer(key)
+            for found in self._mesh.journals.tallies.with_peer(key)
         )
 
     def _with_edits(self, name: str, verb: str) -> ErasurePeer:

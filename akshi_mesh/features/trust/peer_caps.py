@@ -4,7 +4,7 @@
                                        └── {entry, peer:S} ──▶ subtasks
 
 A subtask keeps `peer:S` as a mark that its scope did not come from the token. If it returns to the
-token's node or to a device of its owner, the mark empties the scope. So does a hop that cannot
+token's node or to a device of its owner, the mark empties the scope. So does a pool, which does not
 carry the mark (`PeerSupport.scope_for`).
 Spec: docs/spec/tasks.md#tokens-for-a-peers-agent.
 """

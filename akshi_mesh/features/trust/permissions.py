@@ -36,7 +36,6 @@ class WorkPermissions:
 
     `client_of` returns the API client that a task runs for, even after its token has expired, or an
     empty string. The devices for which `is_unrestricted` is true may use all named journals.
-    The nodes for which `has_peer_caps` is true can give a token `peer:DID`.
     """
 
     def __init__(
@@ -46,13 +45,11 @@ class WorkPermissions:
         *,
         client_of: Callable[[bytes], str],
         is_unrestricted: Callable[[bytes], bool] = lambda _key: False,
-        has_peer_caps: Callable[[bytes], bool] = lambda _key: False,
     ) -> None:
         self._me = str(me)
         self._trust = trust
         self._client_of = client_of
         self._is_unrestricted = is_unrestricted
-        self._has_peer_caps = has_peer_caps
         # Caches the permissions for each (DID, agent), with the inputs they were built from.
         self._cache: dict[tuple[str, str | None], tuple[Scope, TrustStore, Permissions]] = {}
 
@@ -144,7 +141,7 @@ class WorkPermissions:
         return with_marks(narrowest, scope, marked)
 
     def _scope(self, key: bytes, agent: str | None) -> Scope | None:
-        # `journal:*` is not in a device's trust entry, which older releases could then not read.
+        # A device's stored trust entry does not have `journal:*`.
         scope = self._trust.scope(key, agent)
         return _with_all_journals(scope) if scope and self._is_unrestricted(key) else scope
 
@@ -226,7 +223,7 @@ class WorkPermissions:
         hint = f"on {claiming_node}: akshi-node trust add {whose}"
         if whose == claiming_node:  # the limit is a token's or the task's own, not a trust entry
             action = "repeat its `client add` with"
-            if not self._is_ours(whose) and self._has_peer_caps(_key(whose)):
+            if not self._is_ours(whose):
                 # With a space, the sender would read this as a capability that the call lacks.
                 action = f"give the token --cap=peer:{self._me}, or {action}"
             hint = f"on {whose}: {action}" if client_in(run.chain) else ""

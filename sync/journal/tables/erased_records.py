@@ -3,18 +3,6 @@
 from sync.sql import SqlConnection
 
 
-def is_retired_by(
-    database: SqlConnection, journal: str, record_id: str | None, eraser: bytes
-) -> bool:
-    sql = "SELECT 1 FROM retired_records WHERE (journal, record, eraser) = (?, ?, ?)"
-    return bool(database.value(sql, (journal, record_id, eraser)))
-
-
-def has_retired_any(database: SqlConnection, journal: str, eraser: bytes) -> bool:
-    sql = "SELECT 1 FROM retired_records WHERE journal = ? AND eraser = ?"
-    return bool(database.value(sql, (journal, eraser)))
-
-
 def erased_record_at(database: SqlConnection, log: bytes, seq: int, journal: str) -> str | None:
     sql = "SELECT record FROM erasures WHERE log = ? AND seq = ? AND journal = ? AND is_granted"
     found: str | None = database.value(sql, (log, seq, journal))
@@ -29,17 +17,6 @@ def surviving_records(database: SqlConnection) -> list[tuple[str, bytes, str]]:
         " GROUP BY 1, 2"
     )
     return database.rows(sql)
-
-
-def places_retired_by(
-    database: SqlConnection, journal: str, eraser: bytes
-) -> list[tuple[bytes, int]]:
-    """Return the patches that the erasures of `eraser` name, in the records that it retired."""
-    sql = (
-        "SELECT log, seq FROM retired_records CROSS JOIN erasures"
-        " USING (journal, record, eraser) WHERE journal = ? AND eraser = ?"
-    )
-    return database.rows(sql, (journal, eraser))
 
 
 def places_erased_by(

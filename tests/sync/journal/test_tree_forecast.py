@@ -2,7 +2,6 @@
 
 import pytest
 
-from sync.journal import messages
 from sync.journal.tree import forecast
 from sync.journal.tree.links import UNDO_MS_DEFAULT
 from tests.sync.journal.trees import Tree
@@ -87,14 +86,3 @@ def test_a_long_search_continues_in_later_answers(tree, monkeypatch):
     )
     timed = [tree.south.engine.trees.forecast(log).timed for _ in range(3)]
     assert timed[0] < timed[1] < timed[2] == log.size
-
-
-def test_an_upstream_without_marks_gets_no_forecast_which_release_0_11_would_refuse(tree):
-    tree.hq.policy.downstreams.clear()
-    tree.changed(tree.hq)
-    tree.settle(30)
-    erased(tree, tree.hq)
-    sent = [messages.parse(body) for _, receiver, body in tree.sent if receiver == tree.hq.id]
-    answers = [found for found in sent if isinstance(found, messages.ErasuresApplied)]
-    assert any(answer.applied < answer.size for answer in answers)
-    assert not any(answer.forecast for answer in answers)

@@ -12,12 +12,10 @@ from akshi_mesh.features.backups.file_transfer.sender import IS_METERED, Outgoin
 from akshi_mesh.features.backups.progress import FOLDER_KEY, CopyProgress, FilesState
 from akshi_mesh.features.backups.sealed_files.file_list import OwnFileList
 from identity.errors import AkshiError
-from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
-IS_TOO_OLD: Final = "its release cannot hold files; upgrade it"
 IN_TRANSIT: Final = "they are still being sent"
 INTERRUPTED: Final = "the transfer was interrupted, and continues when it is back"
 _ERROR_CHARS_MAX: Final = 300
@@ -50,11 +48,11 @@ async def deliver_files(
         why = "; ".join(reasons)
         record(FilesState(key, part.made_ms, files.offer.list_id, reasons.total(), why))
 
-    if why := _why_not_now(node, key, has_files=bool(listed.files)):
+    if key != FOLDER_KEY and listed.files and is_metered(node, key):
         before = progress.files_of(key)
         if before.list_id == files.offer.list_id and not before.missing:
             files.unsent = 0  # the new copy has inherited the list
-        report(why)
+        report(IS_METERED)
         return True
     files.on_start = lambda: report(IN_TRANSIT)
     try:
@@ -69,11 +67,3 @@ async def deliver_files(
         return False
     report()
     return True
-
-
-def _why_not_now(node: NodeContext, key: bytes, *, has_files: bool) -> str:
-    if key == FOLDER_KEY:
-        return ""
-    if not node.mesh.support.supports(key, Feature.COPY_FILES):
-        return IS_TOO_OLD
-    return IS_METERED if has_files and is_metered(node, key) else ""

@@ -39,7 +39,6 @@ class WriterRemoval:
         informed: the direct peers that have stored the ruling.
         waiting: the direct peers that get it when they next sync.
         equals: the peers whose owners have to adopt it, with `journal erase --from`.
-        outdated: the peers whose release ignores it.
         signer: the DID of this node.
         device_name: its name in the owner's device group, if it is still in that.
         member_name: its name in a fleet, if it is still a member, with the rights of its tags.
@@ -53,7 +52,6 @@ class WriterRemoval:
     informed: tuple[str, ...] = ()
     waiting: tuple[str, ...] = ()
     equals: tuple[str, ...] = ()
-    outdated: tuple[str, ...] = ()
     device_name: str | None = None
     member_name: str | None = None
 

@@ -194,12 +194,12 @@ def test_health_fits_size_limit_and_invalid_health_is_ignored():
     body = pack_answer(dict.fromkeys(health, Profile("long " * 200)), health)
     assert len(body) <= ANSWER_BYTES_MAX
     assert unpack_answer(body).health["0" * 64] == health["0" * 64]
-    for wrong in (7, ["\x1b[2J", "", 0, 0], ["ready", "a b", 0, 0], ["ready", "", -1, 0]):
+    for wrong in (7, ["\x1b[2J", "", 0, 0, 0], ["ready", "a b", 0, 0, 0], ["ready", "", -1, 0, 0]):
         answer = unpack_answer(ANSWER + cbor.dumps({"agents": [{"name": "a", "health": wrong}]}))
         assert (list(answer.agents), answer.health) == (["a"], {})
 
 
-@pytest.mark.parametrize(("more", "parked"), [([6], 6), ([], 0), ([8], 0), (["6"], 0)])
+@pytest.mark.parametrize(("more", "parked"), [([6], 6), ([6, "later"], 6), ([8], 0)])
 def test_health_reports_parked_task_count(more, parked):
     entry = {"name": "a", "health": ["ready", "", 7, 1, *more]}
     health = unpack_answer(ANSWER + cbor.dumps({"agents": [entry]})).health

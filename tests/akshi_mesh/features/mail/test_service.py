@@ -41,7 +41,7 @@ pytestmark = pytest.mark.slow("processes")
 
 ANN, ME, EVE = (key_of(name).public_key for name in ("ann", "me", "eve"))
 URL = BrokerUrl.parse("nats://127.0.0.1:4222")  # of the in-memory broker
-OLD_HELLO = pack_hello(bytes(16), "0.10.0")
+OLD_HELLO = pack_hello(bytes(16), "0.11.0")
 
 
 def now() -> Moment:
@@ -206,12 +206,12 @@ async def test_mail_of_an_old_release_is_refused_until_its_sender_is_upgraded() 
     first, second = task("ann", "first"), task("ann", "second")
     assert me.engine.receive_mail(ANN, OLD_HELLO, [first[1]], is_late=bool) == 1
     assert me.store.received.get(first[0]) is None
-    assert me.engine.support.release_of(ANN) == "0.10.0"
+    assert me.engine.support.release_of(ANN) == "0.11.0"
 
-    me.engine.receive_mail(ANN, pack_hello(b"n" * 16, "0.11.0"), [first[1]], is_late=bool)
+    me.engine.receive_mail(ANN, pack_hello(b"n" * 16, "0.12.0"), [first[1]], is_late=bool)
     me.engine.receive_mail(ANN, OLD_HELLO, [second[1]], is_late=bool)  # it was posted earlier
     assert all(me.store.received.get(task_id) for task_id, _ in (first, second))
-    assert me.engine.support.release_of(ANN) == "0.11.0"
+    assert me.engine.support.release_of(ANN) == "0.12.0"
 
 
 class HostileBroker:

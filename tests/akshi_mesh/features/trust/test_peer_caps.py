@@ -9,9 +9,8 @@ from identity.keys import SigningKey
 from identity.trust import CAPS_MAX, Capability, CapRight, DailySpend, Right, Scope
 from sandbox.ports import TaskRun
 from sandbox.rules.permissions import Use, refusal
-from sync.messages import pack_hello, unpack_hello
 from sync.storage.database import Database
-from sync.support import SCHEMA, PeerSupport
+from sync.support import PeerSupport
 
 KEYS = {name: SigningKey.from_seed(name.encode().ljust(32)) for name in ("me", "laptop", "a", "b")}
 ME, LAPTOP, A, B = (str(key.did) for key in KEYS.values())
@@ -119,35 +118,23 @@ def test_peer_cannot_pass_it_on_even_if_its_trust_entry_has_it(node):
         assert CapRight("peer", B) not in node.passes_on(sent, *token_of(A)).caps
 
 
-def as_sent(sent, chain, *, sender, receiver, features, is_pool):
-    """Return the scope that leaves `sender` for a node with `features`, or for a pool."""
-    database = Database.open(":memory:", schemas=())
-    database.create([SCHEMA])
-    support = PeerSupport(database, me=KEYS[sender].public_key)
-    peer = KEYS[receiver].public_key
-    if features is not None:
-        with database.transaction():
-            support.remember(peer, unpack_hello(pack_hello(bytes(16), "0.11.0", features)))
-    return support.scope_for(peer, sent, chain, is_pool=is_pool)
+def as_sent(sent, chain, *, sender, receiver, is_pool):
+    """Return the scope that leaves `sender` for a node, or for a pool."""
+    support = PeerSupport(Database.open(":memory:", schemas=()), me=KEYS[sender].public_key)
+    return support.scope_for(KEYS[receiver].public_key, sent, chain, is_pool=is_pool)
 
 
-@pytest.mark.parametrize(
-    ("features", "is_pool", "kept"),
-    [(["peer-caps"], False, [A]), (None, False, [A]), ([], False, []), (None, True, [])],
-)
-def test_sender_omits_it_for_other_nodes_older_nodes_and_pools(features, is_pool, kept):
-    route = {"sender": "me", "receiver": "a", "features": features, "is_pool": is_pool}
+@pytest.mark.parametrize(("is_pool", "kept"), [(False, [A]), (True, [])])
+def test_sender_omits_it_for_other_nodes_and_pools(is_pool, kept):
+    route = {"sender": "me", "receiver": "a", "is_pool": is_pool}
     assert as_sent(scope(A, B, caps=[FILES]), token_of(ME), **route) == scope(*kept, caps=[FILES])
 
 
 @pytest.mark.parametrize("origin", [ME, LAPTOP])
-@pytest.mark.parametrize(
-    ("features", "is_pool", "is_usable"),
-    [(["peer-caps"], False, True), ([], False, False), (None, True, False)],
-)
-def test_it_gains_nothing_at_home_by_any_route(node, origin, features, is_pool, is_usable):
+@pytest.mark.parametrize("is_pool", [False, True])
+def test_it_gains_nothing_at_home_by_any_route(node, origin, is_pool):
     chain = (*token_of(origin), f"{A}/orders")
     replaced = scope(A, caps=[FILES], spend=BUDGET)
-    at_b = as_sent(replaced, chain, sender="a", receiver="b", features=features, is_pool=is_pool)
+    at_b = as_sent(replaced, chain, sender="a", receiver="b", is_pool=is_pool)
     assert not node.allows(at_b, *chain, f"{B}/relay")
-    assert at_b == (replaced if is_usable else scope())
+    assert at_b == (scope() if is_pool else replaced)

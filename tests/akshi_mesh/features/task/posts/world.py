@@ -53,7 +53,7 @@ class Device:
             self.own.append(other.key)
         with self.database.transaction():
             row = (other.key, "")
-            self.database.execute("REPLACE INTO peer_support VALUES (?, '0.11.0', ?)", row)
+            self.database.execute("REPLACE INTO peer_support VALUES (?, '0.12.0', ?)", row)
 
     def _send(self, peer, body):
         if not self.is_lost(peer, body):
