@@ -200,11 +200,6 @@ class SignedStatement(_GroupRecord):
         return statement
 
     @property
-    def is_upkeep(self) -> bool:
-        """Whether this is a rename or a retirement, which release 0.5 cannot read."""
-        return _KINDS[self.kind - 1] in (DeviceRename, DeviceRetirement)
-
-    @property
     def id(self) -> bytes:
         return hashlib.blake2b(self.body, digest_size=ID_BYTES).digest()
 

@@ -120,7 +120,7 @@ class Right:
 
     @classmethod
     def parse_portable(cls, text: str) -> Self:
-        """Parse a permission for a grant or an invitation, which older releases must read too."""
+        """Parse a permission for a grant or an invitation, which excludes the local ones."""
         right = cls.parse(text)
         if command := _LOCAL_ACTS.get(right.act):
             why = f"a grant or invitation cannot include it; use `{command}`"

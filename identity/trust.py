@@ -52,7 +52,6 @@ from identity.trust_json import (
     read_document,
     trusted_from_object,
     trusted_to_object,
-    version_for,
 )
 
 __all__ = [
@@ -380,13 +379,8 @@ class TrustStore:
         """Return the text of security/trust.json: sorted and indented by two spaces."""
         entries = [trusted_to_object(trusted) for trusted in self]
         fleets = [fleet_to_object(self.fleets[key]) for key in sorted(self.fleets)]
-        tag_entries = [line for fleet in fleets for line in fleet["lines"]]
         document = {
-            "version": version_for(
-                [*entries, *tag_entries],
-                has_fleets=bool(fleets),
-                has_device_journals=bool(self.device_journals),
-            ),
+            "version": VERSION_MAX,
             "trusted": entries,
             "revoked": sorted(str(Did(key)) for key in self.revoked),
             "accepted_forks": sorted(str(Did(key)) for key in self.accepted_forks),

@@ -4,7 +4,7 @@ The parsers raise only Malformed.
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, Final
 
@@ -15,44 +15,8 @@ from identity.permissions import CapRight, DailySpend, Right, Scope
 from identity.trust_entries import Fleet, TagLine, Trusted, check_tags
 
 JSON_LENGTH_MAX: Final = 16 << 20  # about 50,000 peers; a larger file is rejected
-VERSION_MAX: Final = 10
-# The format version that introduced each field. Unlisted fields need the newest version.
-_FIRST_VERSIONS: Final = {
-    **dict.fromkeys(("did", "petname", "address", "rights", "until_ms", "given_ms"), 1),
-    **dict.fromkeys(("caps", "spend"), 1),
-    **dict.fromkeys(("tags", "as_member", "tag"), 2),
-    "approves": 3,
-    "rate": 4,
-    "aliases": 5,
-}
-_RIGHT_VERSIONS: Final = {  # others need 1
-    "inference": 4,
-    "reader": 6,
-    "writers": 7,
-    "eraser": 8,
-    "upstream": 10,
-    "downstream": 10,
-}
-_DEVICE_JOURNALS_VERSION: Final = 6
-_SCOPED_CAP_VERSIONS: Final = {"journal": 7, "postgres": 9}  # with a name after the colon
+VERSION_MAX: Final = 10  # always written; each earlier format is a subset of it
 _JOURNAL_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")  # docs/spec/journal.md §2
-
-
-def version_for(
-    entries: Iterable[Mapping[str, Any]], *, has_fleets: bool, has_device_journals: bool = False
-) -> int:
-    """Return the lowest trust.json format version that can hold these node and tag entries.
-
-    Writing the lowest version keeps the file readable by older releases.
-    """
-    needed = [2 if has_fleets else 1, _DEVICE_JOURNALS_VERSION if has_device_journals else 1]
-    for entry in entries:
-        needed += [_FIRST_VERSIONS.get(field, VERSION_MAX) for field in entry]
-        acts = (right.partition(":")[0] for right in entry.get("rights", ()))
-        needed += [_RIGHT_VERSIONS.get(act, 1) for act in acts]
-        scoped = (cap.partition(":")[0] for cap in entry.get("caps", ()) if ":" in cap)
-        needed += [_SCOPED_CAP_VERSIONS.get(capability, 1) for capability in scoped]
-    return max(needed)
 
 
 def trusted_to_object(trusted: Trusted) -> dict[str, Any]:

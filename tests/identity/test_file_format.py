@@ -22,12 +22,13 @@ def test_trust_file_from_later_release_is_rejected() -> None:
         TrustStore.from_json(json.dumps({"version": 99, "groups": []}))
 
 
-def test_trust_file_with_approving_device_is_written_as_version_3() -> None:
+@pytest.mark.parametrize("version", range(1, 11))
+def test_trust_file_of_each_format_is_read_and_written_in_the_newest(version: int) -> None:
     did = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
     entry = {"did": did, "rights": [], "approves": True}
-    of_0_3 = {"version": 1, "trusted": [entry], "revoked": [], "accepted_forks": []}
-    written = TrustStore.from_json(json.dumps(of_0_3)).to_json()
-    assert json.loads(written) == of_0_3 | {"version": 3}
+    stored = {"version": version, "trusted": [entry], "revoked": [], "accepted_forks": []}
+    written = TrustStore.from_json(json.dumps(stored)).to_json()
+    assert json.loads(written) == stored | {"version": 10}
     assert TrustStore.from_json(written).to_json() == written
 
 

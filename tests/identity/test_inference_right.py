@@ -14,17 +14,16 @@ RIGHTS = frozenset({Right.parse("inference:big")})
 
 
 @pytest.mark.parametrize(
-    ("store", "version"),
+    "store",
     [
-        (TrustStore().add(KEY, rights=RIGHTS), 4),
-        (TrustStore().add(KEY).with_rate(KEY, "60/min").add(KEY, petname="laptop"), 4),
-        (TrustStore().with_fleet(Fleet(KEY, "lab", (TagLine("gpu", RIGHTS),))), 4),
-        (TrustStore().with_fleet(Fleet(KEY, "lab", (TagLine("gpu"),))), 2),
-        (TrustStore().add(KEY, caps=[CapRight.parse("inference:big")]), 1),
+        TrustStore().add(KEY, rights=RIGHTS),
+        TrustStore().add(KEY).with_rate(KEY, "60/min").add(KEY, petname="laptop"),
+        TrustStore().with_fleet(Fleet(KEY, "lab", (TagLine("gpu", RIGHTS),))),
+        TrustStore().with_fleet(Fleet(KEY, "lab", (TagLine("gpu"),))),
+        TrustStore().add(KEY, caps=[CapRight.parse("inference:big")]),
     ],
 )
-def test_store_is_written_in_the_lowest_possible_version(store, version):
-    assert json.loads(store.to_json())["version"] == version
+def test_store_round_trips(store):
     assert TrustStore.from_json(store.to_json()) == store
 
 
@@ -34,7 +33,7 @@ def test_version_3_entry_with_every_permission_gains_no_model():
     document = {"version": 3, "trusted": [entry], "revoked": [], "accepted_forks": []}
     store = TrustStore.from_json(json.dumps(document))
     assert not store.covers(KEY, "inference", "big", now_ms=0)
-    assert json.loads(store.to_json()) == document
+    assert json.loads(store.to_json()) == document | {"version": 10}
 
 
 def test_invalid_rate_is_rejected():

@@ -18,18 +18,15 @@ def with_device_journals(value: object) -> str:
 
 
 @pytest.mark.parametrize(
-    ("store", "version", "shared"),
+    ("store", "shared"),
     [
-        (WRITER, 1, []),
-        (WRITER.add(BOB, rights=[Right("reader", "news")]), 6, []),
-        (WRITER.with_device_journal("notes", is_shared=True), 6, ["notes"]),
-        (WRITER.with_device_journal("notes", is_shared=False), 6, []),
+        (WRITER, []),
+        (WRITER.add(BOB, rights=[Right("reader", "news")]), []),
+        (WRITER.with_device_journal("notes", is_shared=True), ["notes"]),
+        (WRITER.with_device_journal("notes", is_shared=False), []),
     ],
 )
-def test_version_6_is_written_only_when_needed(
-    store: TrustStore, version: int, shared: list[str]
-) -> None:
-    assert json.loads(store.to_json())["version"] == version
+def test_shares_round_trip(store: TrustStore, shared: list[str]) -> None:
     assert TrustStore.from_json(store.to_json()) == store
     assert store.shared_with_devices() == shared
 

@@ -202,14 +202,12 @@ def test_arbitrary_signed_body_opens_or_raises_identity_error():
     assert read > 50
 
 
-def test_trust_file_uses_version_2_only_with_fleets_or_tags():
+def test_trust_file_round_trips_with_fleets_and_tags():
     plain = TrustStore().add(KEY, petname="bob")
     fleet = Fleet(FLEET.public_key, "acme", (TagLine("ci", frozenset({Right.parse("a2a:*")})),))
     for store in (plain.with_fleet(fleet), plain.add(KEY, tags=["gpu"])):
-        assert json.loads(store.to_json())["version"] == 2
         assert TrustStore.from_json(store.to_json()) == store
     assert plain.with_fleet(fleet).without_fleet(fleet.key).to_json() == plain.to_json()
-    assert json.loads(plain.to_json())["version"] == 1
     assert "fleets" not in plain.to_json()
 
 

@@ -14,17 +14,15 @@ DOWN = Right("downstream", "stock")
 
 
 @pytest.mark.parametrize("right", [UP, DOWN])
-def test_position_needs_format_10(right):
+def test_position_round_trips(right):
     store = TrustStore().add(HQ, rights=[right])
-    assert json.loads(store.to_json())["version"] == 10
     assert TrustStore.from_json(store.to_json()) == store
 
 
 def test_links_of_an_earlier_format_stay_equals_with_their_rights():
     rights = [Right(act, "stock") for act in ("journal", "writers", "eraser")]
     text = TrustStore().add(HQ, rights=rights).add(NORTH, rights=rights[:1]).to_json()
-    assert json.loads(text)["version"] == 8
-    store = TrustStore.from_json(text)
+    store = TrustStore.from_json(json.dumps(json.loads(text) | {"version": 8}))
     assert (store.upstream_of("stock"), store.downstreams_of("stock")) == (None, [])
     assert store.to_json() == text
 

@@ -1,7 +1,5 @@
 """`postgres:NAME` names one database, and nothing else includes it."""
 
-import json
-
 import pytest
 
 from identity.errors import Malformed
@@ -44,19 +42,10 @@ def test_only_permissions_for_postgres_name_a_database():
     assert not any(CapRight.parse(capability).names_database for capability in Capability)
 
 
-def version_of(store):
-    assert TrustStore.from_json(store.to_json()) == store
-    return json.loads(store.to_json())["version"]
-
-
-def test_trust_file_has_version_9_only_while_an_entry_names_a_database():
-    store = TrustStore().add(ANN, caps=scope("journal:notes", "postgres:stock").caps)
-
-    assert version_of(store) == 9
-    assert version_of(store.without_cap(ANN, CapRight.parse("postgres:stock"))) == 7
-
-
-def test_trust_file_has_version_9_if_a_fleet_tag_names_a_database():
+def test_trust_file_keeps_the_databases_of_an_entry_and_of_a_fleet_tag():
     line = TagLine("office", frozenset(), scope("postgres:stock"))
-
-    assert version_of(TrustStore().with_fleet(Fleet(ANN, "acme", (line,)))) == 9
+    for store in (
+        TrustStore().add(ANN, caps=scope("journal:notes", "postgres:stock").caps),
+        TrustStore().with_fleet(Fleet(ANN, "acme", (line,))),
+    ):
+        assert TrustStore.from_json(store.to_json()) == store

@@ -440,9 +440,8 @@ def test_entries_validate_their_tags_and_names():
             build()
 
 
-def test_file_with_a_fleet_needs_version_2_and_a_later_version_is_refused():
+def test_file_of_a_later_version_is_refused():
     document = json.loads(TrustStore().with_fleet(Fleet(ALICE)).to_json())
-    assert document["version"] == 2
     with pytest.raises(NewerFormat):
         TrustStore.from_json(json.dumps(document | {"version": 999}))
 

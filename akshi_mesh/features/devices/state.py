@@ -15,7 +15,7 @@ from identity.trust import DailySpend, Right, Scope
 from sync.errors import StoreReadOnly, store_error
 
 FILE_NAME: Final = "devices.cbor"
-VERSION: Final = 2  # format 1 is written if it can hold the content, so that 0.5 can read it
+VERSION: Final = 2  # always written; format 1 is a subset of it
 FILE_BYTES_MAX: Final = 4 << 20  # the limits on records allow about 1 MB
 
 
@@ -86,11 +86,6 @@ class _Content(Record):
     held: Annotated[tuple[bytes, ...], 7, OPTIONAL, Packed(PUBLIC_KEY_BYTES)] = ()
     limited: Annotated[tuple[LimitedDevice, ...], 8, OPTIONAL] = ()
 
-    @property
-    def version(self) -> int:
-        has_upkeep = any(record.is_upkeep for record in self.records)
-        return VERSION if self.held or self.limited or has_upkeep else 1
-
 
 @dataclass(frozen=True, slots=True)
 class _File(Record):
@@ -157,7 +152,7 @@ class GroupState:
         if content == self._saved:
             return
         try:
-            write_private(self._path, _File(content.version, content.encode()).encode())
+            write_private(self._path, _File(VERSION, content.encode()).encode())
         except KeyFileError as failure:
             raise StoreReadOnly(str(self._path), str(failure)) from failure
         except OSError as failure:

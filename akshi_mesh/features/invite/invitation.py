@@ -3,7 +3,6 @@
 Spec: docs/spec/handshake.md.
 """
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final, Self
 
@@ -36,7 +35,7 @@ class Invitation(Record):
         brokers: brokers through which the inviting node can also be reached.
         neighbours: peers that can relay to the inviting node; only set if it has no address or
             broker.
-        version: the format version; see `version_for`.
+        version: the format version. A new invitation has `VERSION_MAX`.
         group: the ID of the device group that the joining node is invited to, or empty.
     """
 
@@ -62,11 +61,6 @@ class Invitation(Record):
                 f"the invitation was created by a later release (format {self.version})",
                 hint="install a newer release on this machine",
             )
-        if self.version < version_for(self.rights, self.group):
-            raise _invalid_invitation(
-                f"format {self.version} cannot hold its permissions, which need a newer "
-                "invitation format"
-            )
 
     @property
     def command(self) -> str:
@@ -87,16 +81,6 @@ class Invitation(Record):
             return read_line(PREFIX, cls, text)
         except Malformed as malformed:
             raise _invalid_invitation(malformed.why) from malformed
-
-
-def version_for(rights: Iterable[Right], group: bytes = b"") -> int:
-    """Return the lowest invitation format version that can express `rights` and `group`.
-
-    Releases before 0.5 can only read version 1.
-    """
-    if group:
-        return 3
-    return 2 if any(right.act == "inference" for right in rights) else 1
 
 
 def _invalid_invitation(why: str) -> BadRequest:

@@ -1,8 +1,8 @@
 """The journal permissions that an invitation's text cannot express, such as `reader:`.
 
-Release 0.11 rejects them in an invitation, so its text always says `journal:NAME`. The inviter
-stores the permissions that it will really grant, and the joining node learns them from the first
-`Names` message on the new link. That is also where the inviter offers to be the upstream.
+For a reader, the text says `journal:NAME`. The inviter stores the permissions that it will really
+grant, and the joining node learns them from the first `Names` message on the new link. That is also
+where the inviter offers to be the upstream.
 """
 
 from collections.abc import Collection, Iterable, Sequence

@@ -25,9 +25,9 @@ from akshi_mesh.features.invite.indirect_paths import Ways
 from akshi_mesh.features.invite.invitation import (
     ADDRESSES_MAX,
     RIGHTS_MAX,
+    VERSION_MAX,
     WAYS_MAX,
     Invitation,
-    version_for,
 )
 from akshi_mesh.features.invite.journal_rights import (
     JoinChoices,
@@ -329,7 +329,7 @@ class InviteService:
             )
         )
         invitation = Invitation(self.me, secret, self.network, at, rights, brokers, neighbours)
-        invitation = replace(invitation, version=version_for(rights, group_id), group=group_id)
+        invitation = replace(invitation, version=VERSION_MAX, group=group_id)
         return self._describe(invitation, key, until_ms)
 
     def _describe(self, invitation: Invitation, key: bytes, until_ms: int) -> NewInvitation:

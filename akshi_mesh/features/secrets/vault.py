@@ -13,8 +13,7 @@ with [label, name, bindings, set ms] as associated data. Renaming an entry or ch
 therefore makes decryption fail. `check` authenticates only the key's description, which
 distinguishes a wrong key from a tampered entry. Names and bindings are readable without the key.
 
-The format is 1, or 2 while a database has a short password, which releases before 0.11 would
-report as damage. It is 3 while a database's password is not ASCII, likewise before 0.12.
+Format 3 is written. Formats 1 and 2 have the same layout, and allowed fewer passwords.
 
 There is no protection against rollback to an older copy of the whole file.
 """
@@ -27,7 +26,7 @@ import shlex
 import stat
 import sys
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -156,19 +155,9 @@ class SecretStoreLocked(Denied):
 
 def dump(entries: Iterable[SecretEntry], lock: VaultLock, key: bytes, *, draw: Draw) -> bytes:
     """Encrypt `entries` with `key`, and return the contents of the file."""
-    entries = list(entries)
     sealed = tuple(_seal_entry(entry, key, draw) for entry in entries)
     key_check = _seal(None, [_CHECK, lock.to_value()], key, draw)
-    return _Box(_format_for(entries), lock, key_check, sealed).encode()
-
-
-def _format_for(entries: Sequence[SecretEntry]) -> int:
-    """Return the oldest format that can hold `entries`."""
-    values = [entry.value or "" for entry in entries]
-    retired = [old.value for entry in entries for old in entry.retired]
-    if not all(value.isascii() for value in (*values, *retired)):
-        return 3
-    return 1 if all(map(is_scanned_for, values)) else 2
+    return _Box(_VERSION_MAX, lock, key_check, sealed).encode()
 
 
 def read_lock(data: bytes) -> VaultLock:

@@ -1,6 +1,5 @@
 """Renames, retirements, and the messages and files that carry them."""
 
-import json
 import random
 from contextlib import suppress
 from types import SimpleNamespace
@@ -71,17 +70,12 @@ def test_rename_needs_the_recovery_key(server):
         server.receive(rename, "laptop", "server", by="laptop")
 
 
-def test_files_keep_their_old_formats_until_a_rename(tmp_path):
-    def formats():
-        trust = json.loads((tmp_path / "security/trust.json").read_text())
-        return trust["version"], format_of((tmp_path / "security/devices.cbor").read_bytes())
-
+def test_group_is_written_in_the_newest_format_and_a_rename_is_no_removal(tmp_path):
     (tmp_path / "security").mkdir(mode=0o700)
     server = Member("server", tmp_path).join(new_group("server", "laptop", "desktop"))
     server.receive(removal, "desktop")
-    assert formats() == (4, 1)
+    assert format_of((tmp_path / "security/devices.cbor").read_bytes()) == 2
     server.receive(rename, "laptop", "thinkpad")
-    assert formats() == (5, 2)
     assert Member("server", tmp_path).removals == []
 
 
@@ -118,7 +112,9 @@ def test_every_peer_gets_renames_and_only_a_joiner_blocks(server, is_joining):
     exchange.link_up(key("desktop"))
     request = GroupMessage(b"" if is_joining else GROUP, wants_all=True)
     exchange.receive(key("desktop"), request.encode())
-    assert any(record.is_upkeep for message in sent for record in message.records)
+    assert {record for message in sent for record in message.records} == set(
+        server.state.group.records()
+    )
     assert any(message.welcome for message in sent) == is_joining
 
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.features.invite.invitation import PREFIX, Invitation
+from akshi_mesh.features.invite.invitation import PREFIX, VERSION_MAX, Invitation
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.handshake import Initiator, Responder
 from identity.trust import Right
@@ -64,15 +64,14 @@ def test_invitation_matches_spec_example() -> None:
     answering = Responder(key=listener, network="akshi", ephemeral_secret=b"\x32" * 32)
     first = dialling.initiate(1_800_000_000_000_000, secret=invitation.secret)
     initiation = answering.read(first, is_trusted=lambda _: True, asks_name=lambda _: True)
-    assert line == str(invitation)
+    assert line == str(replace(invitation, version=VERSION_MAX))
     assert payload == initiation.encode().hex()
     assert message == (len(first).to_bytes(2, "big") + first).hex()
 
 
-def test_invitation_that_shares_a_model_needs_version_2() -> None:
-    shared = replace(LINE, rights=(Right("inference", "big"),), version=2)
-    assert Invitation.parse(str(shared)) == shared
-    with pytest.raises(BadRequest, match="format 1 cannot hold"):
-        Invitation.parse(str(replace(shared, version=1)))
+def test_each_format_is_read_and_a_later_one_is_refused() -> None:
+    for version in range(1, VERSION_MAX + 1):
+        invitation = replace(LINE, version=version)
+        assert Invitation.parse(str(invitation)) == invitation
     with pytest.raises(BadRequest, match="later release"):
-        Invitation.parse(str(replace(shared, version=99)))
+        Invitation.parse(str(replace(LINE, version=VERSION_MAX + 1)))

@@ -252,8 +252,7 @@ def test_removal_refunds_the_quota_that_a_log_uses(star):
     assert star.quotas() == {relayed: 1024, star.writer.id: 1024}
 
 
-def test_permission_needs_version_7_and_is_not_portable(star):
-    assert '"version": 7' in star.trust[star.station].store.to_json()
+def test_permission_is_not_portable():
     with pytest.raises(Malformed, match="--all-writers"):
         Right.parse_portable(RELAYS)
 

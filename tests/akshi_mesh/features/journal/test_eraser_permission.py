@@ -1,6 +1,5 @@
 """Only the owner's entry for one node, and for one journal, makes that node an eraser."""
 
-import json
 from dataclasses import replace
 
 import pytest
@@ -23,14 +22,12 @@ def test_own_device_with_every_other_permission_is_not_an_eraser(tmp_path, monke
 
 
 @pytest.mark.parametrize("end", ["expires", "is blocked"])
-def test_permission_needs_version_8_and_ends_with_the_trust(tmp_path, end):
+def test_permission_ends_with_the_trust(tmp_path, end):
     mesh = Trio(tmp_path)
     node, peer, other = mesh.nodes
     mesh.give(node, peer, "writers:notes")
-    assert json.loads(mesh.trust[node].store.to_json())["version"] == 7
     mesh.give(node, peer, ERASER)
     store = mesh.trust[node].store
-    assert json.loads(store.to_json())["version"] == 8
     assert TrustStore.from_json(store.to_json()) == store
     assert node.policy.is_eraser("notes", peer.id)
     assert not node.policy.is_eraser("notes", other.id)

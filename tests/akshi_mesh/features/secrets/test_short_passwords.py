@@ -2,7 +2,6 @@
 
 import pytest
 
-from identity import cbor
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import Url
 from sandbox.rules.secrets import DATABASE_PLACES, PLAIN
@@ -16,10 +15,6 @@ def world(tmp_path):
     world = World(new_home(tmp_path))
     world.set("password", "shop", endpoint=PLACE, agent="quoter", format=PLAIN)
     return world
-
-
-def format_of(world):
-    return cbor.loads((world.home.security / "secrets.box").read_bytes())[1]
 
 
 def test_short_password_survives_a_restart_and_is_for_its_agent_only(world):
@@ -65,24 +60,7 @@ def test_empty_password_is_refused(world):
         world.service.rotate("password", "")
 
 
-def test_vault_has_format_2_only_while_it_holds_a_short_password(world):
-    assert format_of(world) == 2
-    world.service.rotate("password", VALUE)
-    assert format_of(world) == 1
-
-
-def test_vault_has_format_3_while_it_remembers_a_password_that_is_not_ascii(world):
+def test_password_that_is_not_ascii_is_redacted_after_a_restart(world):
     password = "Größe-茶-Zx41-harbor-mB9"
     world.service.rotate("password", password)
     assert World(world.home).known.cleaned(f"was {password}") == "was [redacted]"
-    world.service.rotate("password", VALUE)
-    assert format_of(world) == 3
-    world.service.remove("password")
-    assert format_of(world) == 1
-
-
-def test_one_short_password_among_other_secrets_decides_the_format(world):
-    world.set()
-    assert format_of(world) == 2
-    world.service.remove("password")
-    assert format_of(world) == 1
