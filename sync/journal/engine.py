@@ -61,6 +61,7 @@ from sync.journal.receiver import EntryReceiver
 from sync.journal.reconciler import JournalReconciler
 from sync.journal.refused import RefusedEntries
 from sync.journal.rejections import Rejections
+from sync.journal.relay_holds import RelayHolds
 from sync.journal.remedies import Remedies
 from sync.journal.retention import JournalRetention
 from sync.journal.sharing import CHANGED_MAX, Sharing
@@ -125,8 +126,9 @@ class JournalEngine(JournalWriter):
         self.refused = RefusedEntries(store, self._sharing, policy, self.delivered)
         self._network = network
         copies = FileCopies(store.database, policy.may_sync)
-        self.retention = JournalRetention(store, quotas, copies)
         self.peers = JournalPeers(store, self._sharing, policy)
+        relay = RelayHolds(store, self._sharing, self.peers)
+        self.retention = JournalRetention(store, quotas, copies, relay)
         # Returns the journals to announce to a peer as shared with all own devices.
         self.device_journals = self._sharing.device_journals
         # Called when a peer changes its own announcement. It must not use the engine.
@@ -559,6 +561,7 @@ class JournalEngine(JournalWriter):
         if not link.are_marks_stored:
             self.tallies.keep_marks(link)
             self.trees.note_marks(link.peer)
+            self.retention.relay.note_request(link)
 
     def _note_progress(self, link: JournalLink) -> None:
         """Act on what a digest has confirmed."""

@@ -101,15 +101,19 @@ class JournalFeed:
         if position is None:
             why = "it is not a position from `journal follow`"
             raise UnknownPosition(self._journal, text, why, is_malformed=True)
-        run = self._db.value(
-            f"SELECT run FROM journal_feed_runs WHERE journal = {JOURNAL_ID} AND last >= ?"
-            " ORDER BY last LIMIT 1",
-            (self._journal, position.number),
-        )
-        if position.number and run != position.run:
+        if position.number and position != self.position_of(position.number):
             why = "it is from another journal or node, or this node was restored or repaired since"
             raise UnknownPosition(self._journal, text, why)
         return position
+
+    def position_of(self, number: int) -> Position:
+        """Return the position after the arrival `number`. Its run is empty if there is none."""
+        run = self._db.value(
+            f"SELECT run FROM journal_feed_runs WHERE journal = {JOURNAL_ID} AND last >= ?"
+            " ORDER BY last LIMIT 1",
+            (self._journal, number),
+        )
+        return Position(run or b"", number)
 
     def head(self) -> Position:
         """Return the position after the newest arrival."""

@@ -4,7 +4,7 @@ Each call removes a few entries in the caller's transaction, always from the beg
 """
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -12,6 +12,7 @@ from sync.hook import Hook
 from sync.journal.entry import TIME_MAX, due_until, time_at
 from sync.journal.file_copies import FileCopies
 from sync.journal.quota import ENTRY_OVERHEAD_BYTES, NodeQuotas
+from sync.journal.relay_holds import RelayHolds, Taker
 from sync.journal.store import JournalStore
 from sync.journal.tables.handled import HandledTable
 from sync.journal.tables.rows import Log
@@ -21,20 +22,24 @@ from sync.keep import Keep
 
 REMOVED_MAX: Final = 256  # entries per call: 2 ms, or 20 ms at the maximum entry size
 LOGS_MAX: Final = 16  # per call
-SPARED_LOGS_MAX: Final = 64  # examined per call; any others wait until a consumer has caught up
+SPARED_LOGS_MAX: Final = 64  # examined per call; any others wait until those are released
 
 
 class JournalRetention:
     """Removes old journal entries, and frees the storage quota that they used."""
 
-    def __init__(self, store: JournalStore, quotas: NodeQuotas, copies: FileCopies) -> None:
+    def __init__(
+        self, store: JournalStore, quotas: NodeQuotas, copies: FileCopies, relay: RelayHolds
+    ) -> None:
         self._store = store
         self._quotas = quotas
         self._copies = copies
+        self.relay = relay
         self.unsynced = UnsyncedEntries(store.database)
         self._handled = HandledTable(store.database)
         self.spared: set[str] = set()  # the journals that exceed their limit because of a consumer
         self.spared_for_files: set[str] = set()  # or because no peer has one of their files
+        self.spared_for_peers: dict[str, set[bytes]] = {}  # or for these, which take all writers
         self.is_shared: Hook[[str], bool] = Hook(lambda _journal: False)
         # Called before `trim` removes entries by their timestamps, with the arguments of `remove`.
         self.on_trim: Hook[[Log, int, int], None] = Hook(lambda _log, _end, _count_max: None)
@@ -48,27 +53,32 @@ class JournalRetention:
         now_ms: int,
         last_expired: int | None = None,
         spare_unsynced: bool = False,
+        spare_relayed: bool = False,
         on_loss: Callable[[int], None] | None = None,
     ) -> int:
         """Remove one batch of entries that exceed the limit `keep`, and return the count.
 
         Entries that no peer has confirmed stay if `spare_unsynced` is set. Otherwise, `on_loss` is
         called with their number. Entries that a consumer has yet to handle always stay, and so do
-        own entries of a shared journal whose files no peer has.
+        own entries of a shared journal whose files no peer has. With `spare_relayed`, an entry also
+        stays until each peer that takes all writers from this node has it.
 
         If `last_expired` is given, the order of arrival replaces the timestamps, and an age limit
         removes the arrivals up to that number.
         """
         self.spared.discard(journal)
         self.spared_for_files.discard(journal)
+        self.spared_for_peers.pop(journal, None)
         if count := self._trim_bin(journal, keep, now_ms, if_synced=spare_unsynced):
             return count
         ends = self._over(journal, keep, now_ms, last_expired, spare_unsynced=spare_unsynced)
         by_arrival = last_expired is not None
         is_too_old = bool(keep.age_ms) and not by_arrival
+        takers = self.relay.takers(journal) if spare_relayed else []
         if not spare_unsynced:
-            return self._remove(ends, on_loss, is_too_old=is_too_old)
-        count = self._remove(self._synced_part(ends), is_too_old=is_too_old)
+            return self._remove(self._relayed_part(ends, takers), on_loss, is_too_old=is_too_old)
+        ends = self._relayed_part(self._synced_part(ends), takers)
+        count = self._remove(ends, is_too_old=is_too_old)
         if count or keep.age_ms:
             return count
         # The oldest entries have to stay. That must not stop the limit from applying to other logs.
@@ -78,7 +88,7 @@ class JournalRetention:
         ends = self._too_many(
             journal, keep.size_bytes + spared_bytes, by_arrival=by_arrival, if_synced=True
         )
-        return self._remove(self._handled_part(ends))
+        return self._remove(self._relayed_part(self._handled_part(ends), takers))
 
     def _trim_bin(self, journal: str, keep: Keep, now_ms: int, *, if_synced: bool) -> int:
         """Destroy one batch of the hidden entries that exceed `keep`, and return the count.
@@ -172,6 +182,23 @@ class JournalRetention:
             synced_end = min(end, self.unsynced.first_of(log))
             if synced_end > log.removed:
                 yield log, synced_end
+
+    def _relayed_part(
+        self, ends: Iterator[tuple[Log, int]], takers: Sequence[Taker]
+    ) -> Iterator[tuple[Log, int]]:
+        spared_logs = 0
+        for log, end in ends:
+            held = self.relay.first_held(log, end, takers)
+            if held is None:
+                yield log, end
+                continue
+            first, peer = held
+            self.spared_for_peers.setdefault(log.name.journal, set()).add(peer)
+            if any(seq < first for seq, _ in self._store.entries.first_times(log, 1)):
+                yield log, first
+            spared_logs += 1
+            if spared_logs == SPARED_LOGS_MAX:
+                return
 
     def drop(self, journal: str, sizes: dict[bytes, int]) -> int:
         """Remove one batch of entries from the start of the journal's logs, and return the count.

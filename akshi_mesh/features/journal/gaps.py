@@ -142,6 +142,10 @@ class JournalGaps:
         if config.keep and journal in self.engine.retention.spared_for_files:
             text = f'{journal!r} exceeds keep = "{config.keep}" until a peer has its files'
             yield {"text": text, "hint": "akshi-node peers"}
+        if config.keep and (peers := self.engine.retention.spared_for_peers.get(journal)):
+            names = ", ".join(sorted(map(self.trust.name_of, peers))[:SHOWN_MAX])
+            text = f'{journal!r} exceeds keep = "{config.keep}", and holds entries for {names}'
+            yield {"text": text, "hint": "akshi-node peers"}
         count = self.engine.retention.unsynced.count(journal) if config.keep else 0
         if not count:
             return

@@ -137,9 +137,18 @@ class JournalTrimmer:
         if journal.keep is None:
             engine.retention.spared.discard(name)
             return
+        for _ in engine.retention.relay.advance(name):
+            await self.sleep(PAUSE_S)
         now_ms = self.settled_ms()
         last = self._last_expired(journal)
-        trim = partial(engine.retention.trim, name, journal.keep, now_ms=now_ms, last_expired=last)
+        trim = partial(
+            engine.retention.trim,
+            name,
+            journal.keep,
+            now_ms=now_ms,
+            last_expired=last,
+            spare_relayed=journal.keep_unsynced is not False,
+        )
         is_over = partial(
             engine.retention.is_over, name, journal.keep, now_ms=now_ms, last_expired=last
         )

@@ -135,6 +135,23 @@ class ArrivalTable:
             end = stop
         return end
 
+    def after(self, name: str, number: int, limit: int) -> list[tuple[int, bytes, int, int]]:
+        """Return (last number, log ID, start, stop) for the ranges that end after `number`."""
+        return self._db.rows(
+            "SELECT last, key, start, stop FROM journal_arrivals a CROSS JOIN journal_logs l"
+            " ON l.id = a.log WHERE a.journal = ? AND last > ? ORDER BY last LIMIT ?",
+            (self._head(name)[0], number, limit),
+        )
+
+    def first_after(self, log: int, number: int, end: int) -> int | None:
+        """Return a log's first entry before `end` that arrived after `number`, if there is one."""
+        first: int | None = self._db.value(
+            "SELECT max(start, stop - (last - ?2)) FROM journal_arrivals"
+            " WHERE log = ?1 AND start < ?3 AND last > ?2 ORDER BY start LIMIT 1",
+            (log, number, end),
+        )
+        return first if first is not None and first < end else None
+
     def oldest(self, name: str, limit: int, *, if_synced: bool) -> list[tuple[bytes, int, int]]:
         """Return the same as `EntryTable.oldest`, but in the order of arrival."""
         return self._db.rows(

@@ -138,6 +138,17 @@ def undelivered_files(
     return database.rows(f"{sql} GROUP BY log", (journal, peer, peer, peer))
 
 
+def files_to_relay(database: SqlConnection, log: bytes, end: int) -> list[tuple[int, bytes]]:
+    """Return, with each peer that fetches all files, the first entry whose held file it lacks."""
+    sql = (
+        "SELECT min(seq), p.peer FROM journal_files f CROSS JOIN journal_file_peers p"
+        " ON p.journal = f.journal AND mode & 1 WHERE log = ? AND seq < ? AND sponsor IS NOT NULL"
+        f" AND {IS_SHOWN} AND NOT EXISTS ({_REMOVAL} AND peer = p.peer) AND NOT EXISTS"
+        " (SELECT 1 FROM journal_file_holders WHERE file = f.id AND peer = p.peer) GROUP BY p.peer"
+    )
+    return database.rows(sql, (log, end))
+
+
 def files_to_fetch(database: SqlConnection, journal: str, peer: bytes) -> tuple[int, int]:
     """Return the count and size of the missing files that `peer` holds."""
     sql = f"SELECT {_TOTALS} AND sponsor IS NULL AND journal = ? AND {HELD_BY}"

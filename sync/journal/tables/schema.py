@@ -144,6 +144,10 @@ JOURNALS_SCHEMA: Final = (
     *DISCARDS_SCHEMA,
     *TREE_SCHEMA,
     *MARKS_SCHEMA,
+    """CREATE TABLE IF NOT EXISTS relay_positions (  -- see `relay_holds.py`
+        journal TEXT NOT NULL, peer BLOB NOT NULL, position TEXT NOT NULL,
+        PRIMARY KEY (journal, peer)
+    ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS kept_records (  -- see `ErasuresApplied.kept`
         peer BLOB NOT NULL, journal TEXT NOT NULL, ids TEXT NOT NULL, PRIMARY KEY (peer, journal)
     ) STRICT, WITHOUT ROWID""",

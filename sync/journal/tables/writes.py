@@ -26,6 +26,11 @@ WRITES_SCHEMA: Final = (
         mac TEXT NOT NULL, log BLOB NOT NULL, seq INTEGER NOT NULL, running_ms INTEGER NOT NULL,
         PRIMARY KEY (mac, log, seq)
     ) STRICT""",
+    # The records that `sync/records/repeats.py` has yet to check, because such patches returned.
+    """CREATE TABLE IF NOT EXISTS idempotency_checks (
+        journal TEXT NOT NULL, record TEXT NOT NULL, returns INTEGER NOT NULL,
+        PRIMARY KEY (journal, record)
+    ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS idempotency_clock (
         id INTEGER PRIMARY KEY, running_ms INTEGER NOT NULL
     ) STRICT""",

@@ -42,7 +42,8 @@ WITHOUT_TEXT = """
     erasures journal_confirmations journal_peers journal_tombstones erasure_reports retired_records
     journal_known_gaps journal_late journal_marks
     blob_holders blobs channel_tasks channels client_pushes client_pushes_retired clients
-    client_entries client_journals delivered_logs unshared_journals
+    client_entries client_journals delivered_logs unshared_journals relay_positions
+    idempotency_checks
     idempotency_clock idempotency_keys idempotency_returns idempotency_usage consumer_added
     clients_without_links clock_setbacks moved_dates
     clients_without_images delegated_conversations deploy_orders deploy_releases deploy_rights

@@ -15,7 +15,7 @@ from sync.clock import DAY_MS
 from sync.journal.consumers import Consumer
 from sync.journal.tables.handled import EntryRange
 from sync.keep import Keep
-from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, nodes, only_here, until
+from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, nodes, only_here, photo, until
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -122,3 +122,23 @@ async def test_file_that_stays_for_a_consumer_is_backed_up_but_not_offered(tmp_p
         await cat.link(ann)
         later = await ann.attach(b"later")
         await until(lambda: cat.has(later) and not ann.pending(cat)["to_send"])
+
+
+async def test_relay_holds_an_entry_until_the_peer_behind_it_has_its_file(tmp_path, monkeypatch):
+    monkeypatch.setattr("akshi_mesh.features.journal.retention.POLL_S", 0.05)
+    async with nodes(tmp_path, station="", depot="", office="") as (station, depot, office):
+        await station.link(depot, all_writers=False)
+        place = await station.attach(photo(3 << 20))
+        await depot.path(place)
+        resume = depot.stall(place)
+        await depot.link(office)
+        await until(lambda: office.row(place))
+        depot.configure(keep=Keep(size_bytes=1))
+        relay = depot.node.mesh.journals.retention.relay
+        await until(lambda: relay.takers(JOURNAL) == [(1, office.key)])
+        await until(lambda: "holds entries for office" in depot.warnings())
+        assert depot.has(place)
+        resume.set()
+        await until(lambda: not depot.row(place))
+        assert await office.read(place) == photo(3 << 20)
+        await until(lambda: "holds entries" not in depot.warnings())
