@@ -20,7 +20,8 @@ def batches_of(updates: Iterable[RecordUpdate]) -> Iterator[list[RecordUpdate]]:
     batch: list[RecordUpdate] = []
     batch_bytes = 0
     for update in updates:
-        text = json.dumps([update, *update["fields"]], default=_as_uploaded)
+        fixed = {key: value for key, value in update.items() if key != "unchanged"}
+        text = json.dumps([fixed, *update["fields"]], default=_as_uploaded)
         size_bytes = len(text) + _LATER_KEYS_BYTES
         if batch and (len(batch) == UPDATES_MAX or batch_bytes + size_bytes > REQUEST_BYTES_MAX):
             yield batch

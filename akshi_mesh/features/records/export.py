@@ -7,6 +7,8 @@ memory. The output is written once all reading has succeeded.
 Records are read in the order of their IDs. In any other order, an edit during the export could
 move a record, which would then be missing or appear twice.
 
+The last column has each record's version, so that an import writes only the cells that were edited.
+
 Peers choose the text, and a spreadsheet runs a cell that looks like a formula: see `escaping.py`.
 """
 
@@ -25,6 +27,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.escaping import escaped
 from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo
+from akshi_mesh.features.records.version_cells import VERSION_COLUMN, version_cell
 from akshi_mesh.presentation.diagnostics import PROGRAM
 from akshi_mesh.presentation.human import plural
 from sandbox.errors import MalformedInput
@@ -91,12 +94,12 @@ class RecordExport:
         for record in records:
             files = record["files"]
             fields = {name: value for name, value in record["value"].items() if name not in files}
-            self.add_row(record["id"], fields)
+            self.add_row(record["id"], fields, record["version"])
             self._losses["files"] += len(files)
             self._losses["conflicts"] += bool(record["conflicts"])
 
-    def add_row(self, record_id: str, fields: dict[str, Any]) -> None:
-        line = _encode([record_id, fields])
+    def add_row(self, record_id: str, fields: dict[str, Any], version: str = "") -> None:
+        line = _encode([record_id, fields, version])
         self.spool.write(f"{line}\n".encode())
         self.count += 1
         self._losses["redacted"] += MARK in line
@@ -110,7 +113,7 @@ class RecordExport:
             types = self._columns.setdefault(name, set())
             if value is not None:
                 types.add(_type_of(value))
-        if len(self._columns) >= COLUMNS_MAX:
+        if len(self._columns) + 2 > COLUMNS_MAX:  # with the ID and the version
             raise BadRequest(
                 f"could not export as CSV: the records need more than {COLUMNS_MAX:,} columns",
                 hint="export them as JSON Lines, or select fewer records",
@@ -128,20 +131,24 @@ class RecordExport:
             file.write(line.encode())
 
     def _json_lines(self, records: Iterable[Any]) -> Iterator[str]:
-        for record_id, fields in records:
+        for record_id, fields, version in records:
             row = fields
             # An import would take such a row for a line of `list --json`.
             if fields.keys() >= _LISTED_KEYS and not self.is_history:
                 row = {"journal": "", "version": "", "conflicts": {}, "value": fields}
-            yield self._json({self._id_column: record_id, **row}) + "\n"
+            last = {} if self.is_history else {VERSION_COLUMN: version_cell(version)}
+            yield self._json({self._id_column: record_id, **row, **last}) + "\n"
 
     def _csv_lines(self, records: Iterable[Any]) -> Iterator[str]:
         delimiter = ";" if self.format is ExportFormat.SEMICOLONS else ","
         types = self._column_types()
-        header = map(self._text_cell, [self._id_column, *types])
+        last = [] if self.is_history else [VERSION_COLUMN]
+        header = map(self._text_cell, [self._id_column, *types, *last])
         yield f"\ufeff{delimiter.join(header)}\r\n"  # without the BOM, Excel assumes a code page
-        for record_id, fields in records:
-            cells = (self._cell(fields.get(name), kind) for name, kind in types.items())
+        for record_id, fields, version in records:
+            cells = [self._cell(fields.get(name), kind) for name, kind in types.items()]
+            if not self.is_history:
+                cells.append(f'"{version_cell(version)}"')
             yield delimiter.join([self._text_cell(record_id), *cells]) + "\r\n"
 
     def _column_types(self) -> dict[str, CellType]:

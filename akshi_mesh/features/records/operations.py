@@ -300,15 +300,24 @@ class JournalSurvey(TypedDict):
     after: str | None
 
 
-class ImportObstacle(TypedDict):
+class RecordState(TypedDict):
+    """The fields of a record at one version, and which of them are files."""
+
+    value: dict[str, Any]
+    files: list[str]
+
+
+class ImportObstacle(RecordState):
     """A record that a row of an import would update.
 
     Attributes:
         state: `deleted`, `erased`, `conflict` if a delete is in conflict, or empty.
         totals: the value of each field that has operations.
         contested: the winning value of each other field in conflict, or of all if a delete is.
-        files: the fields of `value` that are files.
-        imported: what an import last wrote in each field that has another value now.
+        base: the record at the caller's version, if that is an earlier one that this node knows.
+        imported: what an import last wrote, after that version, in each field that differs now.
+        earlier: without a known version, the other values of each field whose value no import
+            wrote, or null if there are too many.
     """
 
     id: str
@@ -316,9 +325,9 @@ class ImportObstacle(TypedDict):
     version: str
     totals: dict[str, Any]
     contested: dict[str, Any]
-    value: dict[str, Any]
-    files: list[str]
+    base: RecordState | None
     imported: dict[str, Any]
+    earlier: dict[str, list[Any] | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -582,16 +591,22 @@ async def survey(records: RecordService, journal: str, *, after: str = "") -> Jo
 
 @operations.reads(timeout_s=PATIENT_S)
 async def obstacles(
-    records: RecordService, journal: str, record_ids: Sequence[str], *, with_imports: bool = False
+    records: RecordService,
+    journal: str,
+    record_ids: Sequence[str],
+    *,
+    versions: dict[str, str] | None = None,
+    with_imports: bool = False,
 ) -> list[ImportObstacle]:
     """Return those of up to 1,000 records that exist or were deleted, for an import.
 
-    The list ends early at about 1 MiB, so ask again for the IDs after its last. Only `with_imports`
-    fills `imported`.
+    The list ends early at about 1 MiB, so ask again for the IDs after its last. `versions` has the
+    version that a file shows, by ID. Only `with_imports` fills `imported` and `earlier`.
     """
     from akshi_mesh.features.records.survey import find_obstacles
 
-    return await find_obstacles(records, journal, record_ids, with_imports=with_imports)
+    versions = versions or {}
+    return await find_obstacles(records, journal, record_ids, versions, with_imports=with_imports)
 
 
 # It is only for the owner, because the order of the stored IDs could reveal a secret.

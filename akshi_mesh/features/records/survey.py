@@ -1,7 +1,8 @@
 """Tell an import what it must know about a journal, without sending it every record."""
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -10,11 +11,18 @@ import trio
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.features.records.clean_ids import clean_id
-from akshi_mesh.features.records.operations import PAGE_MAX, ImportObstacle, JournalSurvey
+from akshi_mesh.features.records.import_history import ImportHistory
+from akshi_mesh.features.records.operations import (
+    PAGE_MAX,
+    ImportObstacle,
+    JournalSurvey,
+    RecordState,
+)
 from akshi_mesh.features.records.writing import KEEPER_S
+from sync.errors import RecordRefused
 from sync.records.index import RecordIndex, Steps
 from sync.records.merge import MergedRecord
-from sync.records.patch import DELETED, IMPORT, FieldValue
+from sync.records.patch import DELETED
 from sync.records.survey import (
     has_record,
     known_among,
@@ -66,11 +74,17 @@ def _survey_page(journal: str, after: str, database: SqlConnection) -> JournalSu
 
 
 async def find_obstacles(
-    records: RecordService, journal: str, record_ids: Sequence[str], *, with_imports: bool
+    records: RecordService,
+    journal: str,
+    record_ids: Sequence[str],
+    versions: Mapping[str, str],
+    *,
+    with_imports: bool,
 ) -> list[ImportObstacle]:
     if len(record_ids) > PAGE_MAX:
         raise BadRequest(f"at most {PAGE_MAX:,} IDs are allowed")
-    steps = _obstacles(records, records.index(journal), record_ids, with_imports=with_imports)
+    index = records.index(journal)
+    steps = _obstacles(records, index, record_ids, versions, with_imports=with_imports)
     found = await records.drive(journal, steps)
     shown: list[ImportObstacle] = records.journals.redaction_for(OWNER).data(found)
     for obstacle, original in zip(shown, found, strict=True):
@@ -79,7 +93,12 @@ async def find_obstacles(
 
 
 def _obstacles(
-    records: RecordService, index: RecordIndex, record_ids: Sequence[str], *, with_imports: bool
+    records: RecordService,
+    index: RecordIndex,
+    record_ids: Sequence[str],
+    versions: Mapping[str, str],
+    *,
+    with_imports: bool,
 ) -> Steps[list[ImportObstacle]]:
     mesh = records.journals.mesh
     assert mesh is not None, "the node runs"
@@ -97,12 +116,15 @@ def _obstacles(
             contested={},
             value={},
             files=[],
+            base=None,
             imported={},
+            earlier={},
         )
         if mesh.journals.patches.is_retired(index.journal, record_id):
             obstacle["state"] = "erased"
         else:
-            yield from _fill(index, obstacle, with_imports=with_imports)
+            version = versions.get(record_id, "")
+            yield from _fill(index, obstacle, version, with_imports=with_imports)
         if obstacle["state"] or obstacle["version"]:
             found.append(obstacle)
             size_bytes += len(json.dumps(obstacle))
@@ -111,29 +133,43 @@ def _obstacles(
     return found
 
 
-def _fill(index: RecordIndex, obstacle: ImportObstacle, *, with_imports: bool) -> Steps[None]:
+def _fill(
+    index: RecordIndex, obstacle: ImportObstacle, version: str, *, with_imports: bool
+) -> Steps[None]:
     record_id = obstacle["id"]
     plain = unedited_record(index.database, index.journal, record_id)
     if plain:
         obstacle["value"] = json.loads(plain[0])
         obstacle["version"] = plain[1]
         return
-    imported: dict[str, tuple[int, FieldValue]] = {}
+    base = None
+    if version:
+        with suppress(RecordRefused):  # it is from another journal, or its patches are not here
+            shown = yield from index.shown(record_id, version)
+            base = shown if shown.is_visible else None
+    history = ImportHistory()
     for page in index.pages(record_id) if with_imports else ():
-        for _, _, patch in page:
-            for name, value in patch.values.items() if IMPORT in patch.seen else ():
-                imported[name] = max((patch.rank, value), imported.get(name, (0, value)))
-        if len(imported) > FIELD_TYPES_MAX:  # more than any record can have
+        for placed in page:
+            history.add(placed)
+        if history.field_count > FIELD_TYPES_MAX:  # more than any record can have
             break
         yield
     yield from index.refresh([record_id])
     record = index.merged(record_id)
     _describe(record, obstacle)
-    obstacle["imported"] = {
-        name: json.loads(value.text)
-        for name, (_, value) in imported.items()
-        if name in obstacle["value"] and value != record.winner(name)
-    }
+    if base and version != record.version:
+        obstacle["base"] = _state_of(base)
+    if with_imports and record.is_visible:
+        obstacle["imported"] = history.imported(record, base)
+        obstacle["earlier"] = {} if base else history.earlier(record)
+
+
+def _state_of(record: MergedRecord) -> RecordState:
+    winners = record.winners().items()
+    return RecordState(
+        value={name: json.loads(write.value.text) for name, write in winners},
+        files=[name for name, write in winners if write.value.is_file],
+    )
 
 
 def _describe(record: MergedRecord, obstacle: ImportObstacle) -> None:
@@ -143,10 +179,11 @@ def _describe(record: MergedRecord, obstacle: ImportObstacle) -> None:
         obstacle["state"] = "deleted"
     elif DELETED in conflicts:
         obstacle["state"] = "conflict"
+    if record.is_visible:
+        state = _state_of(record)
+        obstacle["value"] = state["value"]
+        obstacle["files"] = state["files"]
     for name, winner in record.winners().items():
-        if record.is_visible:
-            obstacle["value"][name] = json.loads(winner.value.text)
-            obstacle["files"] += [name] if winner.value.is_file else []
         if record.operations(name):
             obstacle["totals"][name] = json.loads(winner.value.text)
         elif conflicts.keys() & {name, DELETED}:

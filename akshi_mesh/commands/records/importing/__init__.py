@@ -5,5 +5,6 @@
 
 A file with two readings is refused before the first write, with the cell and the deciding option.
 Each row is read beside its stored record (`stored.py`), so that a cell which only shows the stored
-value in another form changes nothing (`saved_forms.py`).
+value in another form changes nothing (`saved_forms.py`), and an outdated one reverts no edit
+(`edits.py`).
 """

@@ -4,6 +4,8 @@ This takes two passes, because a cell's meaning can depend on a later row: `04/0
 by a `13/03/2027` anywhere in its column. The first pass copies the rows into a temporary database
 while each column observes its cells. The second converts them, each beside the record that it
 updates. Neither stops at a bad cell.
+
+A row of an export is read beside the version that it names, and only its edited cells are staged.
 """
 
 import json
@@ -22,13 +24,22 @@ from akshi_mesh.commands.records.importing.ids import IdReader
 from akshi_mesh.commands.records.importing.objects import ObjectReader
 from akshi_mesh.commands.records.importing.options import ImportOptions
 from akshi_mesh.commands.records.importing.sources import open_source
-from akshi_mesh.commands.records.importing.staging import Staging
-from akshi_mesh.commands.records.importing.stored import is_same_value, stored_records
+from akshi_mesh.commands.records.importing.staging import StagedUpdate, Staging
+from akshi_mesh.commands.records.importing.stored import (
+    exported_state,
+    is_same_value,
+    stored_records,
+)
 from akshi_mesh.commands.records.importing.tables import TOTAL_HINT, TableReader
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.clean_ids import clean_id
-from akshi_mesh.features.records.operations import UPDATES_MAX, ImportObstacle, JournalSurvey
+from akshi_mesh.features.records.operations import (
+    UPDATES_MAX,
+    ImportObstacle,
+    JournalSurvey,
+    RecordState,
+)
 from sync.errors import JournalError
 from sync.records.changes import checked_values, is_id, make_patches
 from sync.records.merge import MergedRecord
@@ -114,6 +125,7 @@ class _NamedRow(NamedTuple):
     bare_id: str
     written_id: str
     doubt: str
+    version: str
 
 
 @dataclass(eq=False)
@@ -136,16 +148,19 @@ class _Conversion:
         with counting("checking", self.staging.row_count) as count:
             while chunk := list(islice(staged, UPDATES_MAX)):
                 rows = [row for numbered in chunk if (row := self._named(*numbered))]
-                wanted = [row.id for row in rows] + [row.bare_id for row in rows if row.bare_id]
-                wanted += [row.written_id for row in rows if is_id(row.written_id)]
-                wanted += [padded for row in rows for padded in self.ids.with_zeros(row.id)]
-                records = stored_records(self.node, self.journal, wanted)
+                versions = {key: row.version for row in rows for key in self._possible_ids(row)}
+                versions |= {row.id: row.version for row in rows}
+                records = stored_records(self.node, self.journal, list(versions), versions)
                 for row in rows:
                     try:
                         self._stage(row, records)
                     except (UsageError, JournalError) as failure:
                         self._refuse(row.line, failure)
                 count(chunk[-1][0])
+
+    def _possible_ids(self, row: _NamedRow) -> list[str]:
+        others = [row.bare_id, row.written_id, *self.ids.with_zeros(row.id)]
+        return [row.id, *(other for other in others if other and is_id(other))]
 
     def _refuse(self, line: int, failure: UsageError | JournalError) -> None:
         self.findings.add_problem(line, str(failure), getattr(failure, "hint", ""))
@@ -157,10 +172,11 @@ class _Conversion:
                 return None
             doubt = self.reader.doubt(line, data)
         parts, bare_id = self.reader.read_id(line, data)
+        version = "" if self.options.force else self.reader.read_version(data)
         try:
             record_id = self.ids.read(parts)
             written_id = self.ids.as_written(parts)
-            return _NamedRow(number, line, data, record_id, bare_id, written_id, doubt)
+            return _NamedRow(number, line, data, record_id, bare_id, written_id, doubt, version)
         except (UsageError, JournalError) as failure:
             self._refuse(line, UsageError(doubt, hint="add --skip-totals") if doubt else failure)
             return None
@@ -178,8 +194,13 @@ class _Conversion:
             record = records[record_id]
         if not self.ids.claim(row.number, row.line, record_id):
             return
-        fields = self.reader.read(row.line, row.data, record)
-        is_unchanged = record is not None and _changes_nothing(fields, record)
+        exported = self._exported_state(row, record)
+        fields = self.reader.read(row.line, row.data, exported or record)
+        if exported:
+            fields = _changed(fields, exported)
+        is_unedited = bool(exported) and not fields
+        is_same = record is not None and not (record["state"] or _changed(fields, record))
+        is_unchanged = is_unedited or is_same
         if row.doubt and not is_unchanged:
             raise UsageError(row.doubt, hint=TOTAL_HINT)
         if padded:
@@ -187,22 +208,48 @@ class _Conversion:
             if not is_unchanged:
                 raise UsageError(why, hint="restore the zeros; for a new record, add --exact")
             self.findings.list_cell(row.line, f"{why}, and its row changes nothing")
-        # A repeat with an idempotency key must send the same updates.
-        if is_unchanged and not self.options.force and self.options.idempotency_key is None:
+        # A repeat with an idempotency key must send the same updates, and only a version is fixed.
+        if is_unedited or (
+            is_same and not self.options.force and self.options.idempotency_key is None
+        ):
             self.unchanged += 1
-            return
+        else:
+            self._add_update(row, record_id, fields, record)
+
+    def _exported_state(self, row: _NamedRow, record: ImportObstacle | None) -> RecordState | None:
+        if record is None or not row.version:
+            return None
+        exported = exported_state(record, row.version)
+        if exported is None:
+            text = (
+                f"the row's version of {quoted(record['id'])} is not in this journal on this node"
+            )
+            self.findings.add_note(row.line, "version", f"{text}, so any cell may count as edited")
+        elif exported is not record:
+            text = f"the record {quoted(record['id'])} has changed since the export"
+            self.findings.add_note(row.line, "changed", f"{text}; only edited cells are written")
+        return exported
+
+    def _add_update(
+        self, row: _NamedRow, record_id: str, fields: dict[str, Any], record: ImportObstacle | None
+    ) -> None:
         text = json.dumps(fields)
         # A table's names are checked already, and only a long row can be too large for a patch.
         is_plain = isinstance(self.reader, TableReader) and text.count("[") + text.count("{") == 1
         if not is_plain or 2 * len(text) > PATCH_BYTES_MAX:
             _check_fields(record_id, fields)
-        self.staging.add_update(row.line, record_id, text, is_stored=record is not None)
+        texts = {}
+        if record and isinstance(self.reader, TableReader):
+            texts = self.reader.texts(row.data, _changed(fields, record))
+        update = StagedUpdate(row.line, record_id, fields, row.version, texts)
+        self.staging.add_update(update, is_stored=record is not None)
 
 
-def _changes_nothing(fields: Mapping[str, Any], record: ImportObstacle) -> bool:
+def _changed(fields: Mapping[str, Any], record: RecordState) -> dict[str, Any]:
     stored = record["value"]
-    is_same = (is_same_value(value, stored.get(name)) for name, value in fields.items())
-    return not record["state"] and all(is_same)
+    return {
+        name: value for name, value in fields.items() if not is_same_value(value, stored.get(name))
+    }
 
 
 def _check_fields(record_id: str, fields: Mapping[str, Any]) -> None:

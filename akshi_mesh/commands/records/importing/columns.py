@@ -140,7 +140,8 @@ class TableColumn:
         self._numbers = NumberColumn(number_kind, self.delimiter, self.options.decimal_mark)
         self._dates = DateColumn(self.kind, self.options.date_order)
 
-    def _text(self, cell: str) -> str | None:
+    def text_of(self, cell: str) -> str | None:
+        """Return a cell without its escapes, or None if it counts as empty."""
         stripped = cell.strip()
         options = self.options
         if not stripped or (stripped in options.empty_texts and not self.is_id):
@@ -150,7 +151,7 @@ class TableColumn:
         return cell
 
     def observe(self, cell: TableCell) -> None:
-        text = self._text(cell.text)
+        text = self.text_of(cell.text)
         if text is None:
             return
         self._letters.add(cell.letter)
@@ -208,7 +209,7 @@ class TableColumn:
         def note(subject: str, text: str) -> None:
             findings.add_note(line, f"{subject} {self.name}", f"column {quoted(self.name)}: {text}")
 
-        text = self._text(cell.text)
+        text = self.text_of(cell.text)
         if stored and cell.letter not in "fuem":
             if text is None:  # an export has no other form for these
                 return stored.value if stored.is_file or stored.value == "" else None

@@ -61,7 +61,9 @@ Tidy = Annotated[
         "table, but refuse a doubtful total.",
     ),
 ]
-Overwrite = Annotated[bool, Option(help="Write a changed cell over a later edit of its field.")]
+Overwrite = Annotated[
+    bool, Option(help="Write a changed or doubtful cell over an edit of its field.")
+]
 KeepQuotes = Annotated[
     bool | None,
     Option("--keep-quotes/--no-keep-quotes", help="Treat double quotes in cells as text."),
@@ -106,7 +108,8 @@ def update_many(
 
     A CSV cell gets the type that --type names, or else that of its field, or else is text. An empty
     cell clears its field. The whole file is checked first, and then written in order, up to 500
-    records per transaction. Importing again keeps the edits that were made since.
+    records per transaction. Importing again keeps the edits that were made since. Of an export,
+    only the cells that were edited in the file are written.
 
     Example: akshi-node records update-many orders orders.csv --type hours=number
     """

@@ -16,7 +16,8 @@ from akshi_mesh.commands.records.importing.findings import ImportFindings, quote
 from akshi_mesh.commands.records.importing.options import ImportOptions
 from akshi_mesh.commands.records.importing.sources import JsonSource
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.records.operations import ImportObstacle
+from akshi_mesh.features.records.operations import RecordState
+from akshi_mesh.features.records.version_cells import VERSION_COLUMN, version_in
 
 _LISTED_KEYS: Final = frozenset({"journal", "version", "conflicts"})
 
@@ -50,20 +51,31 @@ class ObjectReader:
         """Yield the line, the ID's parts and the JSON data of each object."""
         for line, item in self._source.items:
             if isinstance(item, dict):
+                version = self._take_version(item)
                 parts, fields = self._split(line, item)
                 named = self._named(line, fields)
-                yield line, parts, [parts, named, self._observed_cells(line, named)]
+                yield line, parts, [parts, named, self._observed_cells(line, named), version]
             else:
                 self._findings.add_problem(line, "expected a JSON object")
         self._findings.check()
         for option, name in sorted(self._unused):
             raise UsageError(f"{option} names {quoted(name)}, which no object of the file has")
 
+    def _take_version(self, item: dict[str, Any]) -> str:
+        """Return the version that an object shows. Remove its key, unless an option names that."""
+        version = version_in(item.get(VERSION_COLUMN))
+        if not version:
+            return version_in(item["version"]) if _is_listed(item) else ""
+        named = [*self._options.renames, *self._options.skipped_columns]
+        if VERSION_COLUMN in named:
+            return ""
+        del item[VERSION_COLUMN]
+        return version
+
     def _split(self, line: int, item: dict[str, Any]) -> tuple[list[object], dict[str, Any]]:
-        is_listed = item.keys() >= _LISTED_KEYS and isinstance(item.get("value"), dict)
         keys = [self._id_key(wanted, list(item)) for wanted in self._options.id_columns]
         parts = [None if key is None else item[key] for key in keys]
-        if is_listed:
+        if _is_listed(item):
             return parts, self._listed_fields(line, item)
         if len(keys) == 1:  # the parts of an ID are also stored as fields
             item.pop(keys[0] or "", None)
@@ -144,7 +156,10 @@ class ObjectReader:
     def read_id(self, _line: int, data: Any) -> tuple[list[object], str]:
         return data[0], ""
 
-    def read(self, line: int, data: Any, _record: ImportObstacle | None) -> dict[str, Any]:
+    def read_version(self, data: Any) -> str:
+        return str(data[3])
+
+    def read(self, line: int, data: Any, _record: RecordState | None) -> dict[str, Any]:
         """Return the fields of an object."""
         fields: dict[str, Any] = data[1]
         for name, cell in data[2].items():
@@ -153,3 +168,7 @@ class ObjectReader:
 
     def type_notes(self) -> Iterator[str]:
         return iter(())
+
+
+def _is_listed(item: dict[str, Any]) -> bool:
+    return item.keys() >= _LISTED_KEYS and isinstance(item.get("value"), dict)

@@ -30,7 +30,9 @@ _TWO_PARTS: Final = re.compile(r"([0-9]{1,4}|[a-z]{3,9})[-/. ]{0,2}([0-9]{1,4}|[
 
 def is_exported_form(text: str, stored: object) -> bool:
     """Return whether `text` is what an export writes for a value, in a column of any type."""
-    return text == stored or text == json.dumps(stored, ensure_ascii=False)
+    if isinstance(stored, str) and text.strip() == stored.strip():
+        return True
+    return text == ("" if stored is None else json.dumps(stored, ensure_ascii=False))
 
 
 def is_saved_form(cell: str, stored: object) -> bool:
@@ -40,8 +42,8 @@ def is_saved_form(cell: str, stored: object) -> bool:
     (True, False)
     """
     original = stored if isinstance(stored, str) else json.dumps(stored)
-    if "\r" in original or "\r" in cell:
-        return original.splitlines() == cell.splitlines()
+    if "\r" in original or "\r" in cell or "\0" in original:  # an export replaces NUL
+        return original.replace("\0", "\ufffd").strip().splitlines() == cell.strip().splitlines()
     text = cell.strip().lower()
     original = original.strip().lower()
     if max(len(text), len(original)) > _CHARS_MAX:

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import apsw
 
@@ -14,11 +14,21 @@ _SCHEMA: Final = """
     PRAGMA cache_size = -8000;
     BEGIN;
     CREATE TABLE rows (line INTEGER, data TEXT);
-    CREATE TABLE updates (line INTEGER, id TEXT, fields TEXT, is_stored INTEGER);
+    CREATE TABLE updates (data TEXT, is_stored INTEGER);
     CREATE TABLE seen (key TEXT, id TEXT, row INTEGER, PRIMARY KEY (key, id)) WITHOUT ROWID;
     CREATE TABLE unclean (key TEXT, id TEXT, has_twin INTEGER, PRIMARY KEY (key, id)) WITHOUT ROWID
 """
 _ALIKE_MAX: Final = 100  # spellings of one ID that are compared
+
+
+class StagedUpdate(NamedTuple):
+    """The values of a row. `texts` has a table's cells, for the fields that would change."""
+
+    line: int
+    id: str
+    fields: dict[str, Any]
+    version: str
+    texts: dict[str, str]
 
 
 class Staging:
@@ -49,15 +59,14 @@ class Staging:
         line, is_same = next(self._select(sql, first, second))
         return line, bool(is_same)
 
-    def add_update(self, line: int, record_id: str, fields_json: str, *, is_stored: bool) -> None:
-        row = (line, record_id, fields_json, is_stored)
-        self._db.execute("INSERT INTO updates VALUES (?, ?, ?, ?)", row)
+    def add_update(self, update: StagedUpdate, *, is_stored: bool) -> None:
+        self._db.execute("INSERT INTO updates VALUES (?, ?)", (json.dumps(update), is_stored))
         self.update_count += 1
 
-    def updates(self, *, only_stored: bool = False) -> Iterator[tuple[int, str, dict[str, Any]]]:
-        sql = "SELECT line, id, fields FROM updates WHERE is_stored >= ? ORDER BY rowid"
-        for line, record_id, fields in self._select(sql, only_stored):
-            yield line, record_id, json.loads(fields)
+    def updates(self, *, only_stored: bool = False) -> Iterator[StagedUpdate]:
+        sql = "SELECT data FROM updates WHERE is_stored >= ? ORDER BY rowid"
+        for (data,) in self._select(sql, only_stored):
+            yield StagedUpdate(*json.loads(data))
 
     def see_id(self, key: str, record_id: str, row: int) -> int | None:
         """Add an ID of the file, and return the number of an earlier row that has it."""

@@ -1,7 +1,7 @@
 """Turn the rows of a CSV file or a sheet into IDs and fields."""
 
 import shlex
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -28,7 +28,8 @@ from akshi_mesh.commands.records.importing.totals import (
 )
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.records.escaping import unescaped
-from akshi_mesh.features.records.operations import ImportObstacle
+from akshi_mesh.features.records.operations import RecordState
+from akshi_mesh.features.records.version_cells import VERSION_COLUMN, version_in
 from sync.records.patch import is_field_name
 
 _ID_HINT: Final = "name each column that identifies a record with its own --id"
@@ -55,6 +56,7 @@ class TableReader:
         self._unnamed: set[int] = set()  # columns that must stay empty
         self._extra: set[int] = set()  # columns beyond the header that were refused
         self._skipped = {self._index("--skip-column", name) for name in options.skipped_columns}
+        self._version_index: int | None = None
         self._has_suspects = False
         self._verdicts = Verdicts()
         self._ids, self._columns = self._planned_columns()
@@ -95,6 +97,9 @@ class TableReader:
         columns = []
         for index, given in enumerate(names):
             if index in id_only or index in self._skipped:
+                continue
+            if given == VERSION_COLUMN and index not in renames:
+                self._version_index = index
                 continue
             if not given:
                 # pandas and R write their row numbers in a first column without a name.
@@ -144,6 +149,8 @@ class TableReader:
         row = next(rows, None)
         while row is not None:
             following = next(rows, None)
+            if self._lacks_only_version(row):
+                row.cells.append("")
             suspicion = suspicion_of(row, self._id_cell(row), width, is_last=following is None)
             if self._is_wanted(row, suspicion):
                 self._has_suspects |= bool(suspicion)
@@ -156,6 +163,11 @@ class TableReader:
             row = following
         for column in self._columns:
             column.settle()
+
+    def _lacks_only_version(self, row: TableRow) -> bool:
+        """Return whether a row was added to an export, and has not lost one of its other cells."""
+        is_one_short = len(row.cells) == self._version_index == len(self._headers) - 1
+        return is_one_short and bool(self._source.delimiter) and not version_in(row.cells[-1])
 
     def _is_wanted(self, row: TableRow, suspicion: Suspicion) -> bool:
         width = len(self._headers)
@@ -273,8 +285,19 @@ class TableReader:
         ]
         return parts, cells[0].detail if len(cells) == 1 and cells[0].letter == "p" else ""
 
-    def read(self, line: int, data: Any, record: ImportObstacle | None) -> dict[str, Any]:
-        """Return the fields of a row. `record` is the one that it updates."""
+    def read_version(self, data: Any) -> str:
+        return "" if self._version_index is None else version_in(data[0][self._version_index])
+
+    def texts(self, data: Any, fields: Collection[str]) -> dict[str, str]:
+        """Return the cells of some fields, before their conversion."""
+        return {
+            column.name: column.text_of(data[0][column.index]) or ""
+            for column in self._columns
+            if column.name in fields
+        }
+
+    def read(self, line: int, data: Any, record: RecordState | None) -> dict[str, Any]:
+        """Return the fields of a row. `record` is what an unedited row would show."""
         fields = {}
         values = record["value"] if record and self._options.is_tidy else {}
         for column in self._columns:

@@ -4,14 +4,12 @@ The same comparison runs twice. The first time, it only looks for rows that the 
 so that they cannot stop an import halfway. The second time, it precedes each batch, so that a
 counter that came into use in the meantime is still left alone.
 
-A cell that differs from its field is compared with what the last import wrote there, as in a
-three-way merge. If only the field has changed since, the edit stays. If both have, it is refused.
+`edits.py` decides about each cell that differs from its field. If only the field has changed, the
+edit stays. If both have, or the node cannot tell, the row is refused.
 """
 
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass
-from decimal import Decimal, InvalidOperation
 from itertools import islice
 from typing import Any, Final, cast
 
@@ -22,10 +20,15 @@ from akshi_mesh.client.errors import PartlyWritten
 from akshi_mesh.client.record_batches import batch_key, batches_of
 from akshi_mesh.commands.records.importing.checking import CheckedFile, counting
 from akshi_mesh.commands.records.importing.columns import find_name
+from akshi_mesh.commands.records.importing.edits import Edited, edited_side, is_same_total
 from akshi_mesh.commands.records.importing.findings import ImportFindings, quoted
 from akshi_mesh.commands.records.importing.options import ImportOptions
-from akshi_mesh.commands.records.importing.staging import Staging
-from akshi_mesh.commands.records.importing.stored import is_same_value, stored_records
+from akshi_mesh.commands.records.importing.staging import StagedUpdate, Staging
+from akshi_mesh.commands.records.importing.stored import (
+    exported_state,
+    is_same_value,
+    stored_records,
+)
 from akshi_mesh.errors import Error
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.operations import UPDATES_MAX, ImportObstacle, RecordUpdate
@@ -33,9 +36,10 @@ from sync.records.patch import FieldValue
 
 _OVERWRITE_HINT: Final = "give the cell the record's value, or add --overwrite to write the cell"
 HINTS: Final = {
-    "deleted": "to leave deleted records alone, add --skip-deleted; --force restores them",
+    "deleted": "to leave deleted records alone, add --skip-deleted; --force restores them, and "
+    "writes every cell of the file",
     "erased": "remove its row from the file, or add --skip-deleted",
-    "conflict": "remove its row, or add --force",
+    "conflict": "remove its row, or add --force, which writes every cell of the file",
 }
 # The node's own hint asks for a new key, with which a stock take would undo all later changes.
 _REPEAT_HINT: Final = (
@@ -101,31 +105,38 @@ class ImportWriter:
         done = 0
         with counting(activity, self.staging.update_count) as count:
             while chunk := list(islice(rows, UPDATES_MAX)):
-                record_ids = [record_id for _, record_id, _ in chunk]
-                obstacles = stored_records(self.node, self.journal, record_ids, with_imports=True)
-                for line, record_id, fields in chunk:
-                    update = RecordUpdate(id=record_id, fields=fields)
+                versions = {row.id: row.version for row in chunk}
+                obstacles = stored_records(
+                    self.node, self.journal, list(versions), versions, with_imports=True
+                )
+                for row in chunk:
+                    update = RecordUpdate(id=row.id, fields=row.fields)
                     if self.options.force:
                         update["force"] = True
                     if self.options.by is not None:
                         update["by"] = self.options.by
-                    obstacle = obstacles.get(record_id)
-                    if obstacle is None or self._adapt(line, update, obstacle, findings):
+                    obstacle = obstacles.get(row.id)
+                    if obstacle is None or self._adapt(row, update, obstacle, findings):
                         yield update
                 done += len(chunk)
                 count(done)
 
     def _adapt(
-        self, line: int, update: RecordUpdate, obstacle: ImportObstacle, findings: ImportFindings
+        self,
+        row: StagedUpdate,
+        update: RecordUpdate,
+        obstacle: ImportObstacle,
+        findings: ImportFindings,
     ) -> bool:
         """Change `update` to suit its record, and return whether to send it."""
         self._has_adapted |= bool(obstacle["state"] or obstacle["totals"])
-        name = quoted(update["id"])
+        line = row.line
+        name = quoted(row.id)
         state = obstacle["state"]
         if state in {"deleted", "erased"} and self.options.skip_deleted:
             findings.add_note(line, "deleted", f"skipped the record {name}, which was {state}")
             return False
-        if kept := self._kept_edits(line, update["fields"], obstacle, findings):
+        if kept := self._kept_fields(row, obstacle, findings):
             update["unchanged"] = kept  # unlike the fields, this may differ in a repeat with a key
         written = {field: value for field, value in update["fields"].items() if field not in kept}
         edited = _contested_edits(written, obstacle)
@@ -141,34 +152,34 @@ class ImportWriter:
         self._adapt_totals(line, update, obstacle, findings)
         return True
 
-    def _kept_edits(
-        self, line: int, fields: dict[str, Any], obstacle: ImportObstacle, findings: ImportFindings
+    def _kept_fields(
+        self, row: StagedUpdate, obstacle: ImportObstacle, findings: ImportFindings
     ) -> list[str]:
-        """Return the fields that were edited since an import wrote them, and must stay."""
+        """Return the fields that must not be written."""
         kept = []
-        for field in sorted(
-            fields.keys() & obstacle["imported"].keys() - obstacle["totals"].keys()
-        ):
-            cell = fields[field]
+        since = "the export" if exported_state(obstacle, row.version) else "the last import"
+        for field in sorted(row.fields.keys() - obstacle["totals"].keys()):
             stored = obstacle["value"].get(field)
-            if is_same_value(cell, stored):
+            if is_same_value(row.fields[field], stored):
+                if not self.options.force:  # someone may edit it before the batch is written
+                    kept.append(field)
                 continue
-            imported = obstacle["imported"][field]
-            # An edit can change the field's type, and with it the type that the cell is read as.
-            is_retyped = type(cell) is not type(imported) and _is_same(cell, imported)
-            is_changed = not (is_same_value(cell, imported) or is_retyped)
-            edit = (
-                f"{quoted(field)} of {quoted(obstacle['id'])} was edited to {quoted(str(stored))}"
-            )
-            if self.options.force or (is_changed and self.options.overwrite):
-                findings.add_note(line, "overwritten", f"{edit}, which is now overwritten")
+            side = edited_side(row, field, obstacle)
+            if side is Edited.CELL:
+                continue
+            shown = "an empty value" if stored is None else quoted(str(stored))
+            edit = f"{quoted(field)} of {quoted(row.id)} was edited to {shown}"
+            if self.options.force or (side is not Edited.RECORD and self.options.overwrite):
+                findings.add_note(row.line, "overwritten", f"{edit}, which is now overwritten")
                 continue
             kept.append(field)
-            findings.add_note(line, "kept edit", f"{edit} after the last import, and stays so")
-            if is_changed:
-                why = f"{edit} after the last import, and its cell has changed too"
-                findings.add_problem(line, why, _OVERWRITE_HINT)
-                self._refusal = self._refusal or ("stale", obstacle["id"], (field,))
+            findings.add_note(row.line, "kept edit", f"{edit}, and stays so")
+            if side is not Edited.RECORD:
+                why = f"{edit} after {since}, and its cell has changed too"
+                if side is Edited.UNKNOWN:
+                    why = f"{edit}, and its cell may put an earlier value back"
+                findings.add_problem(row.line, why, _OVERWRITE_HINT)
+                self._refusal = self._refusal or ("stale", row.id, (field,))
         return kept
 
     def _adapt_totals(
@@ -177,7 +188,7 @@ class ImportWriter:
         fields = update["fields"]
         for field in sorted(fields.keys() & obstacle["totals"]):
             is_counted = find_name(field, self.options.stock_takes) is not None
-            is_same = _is_same(fields[field], obstacle["totals"][field])
+            is_same = is_same_total(fields[field], obstacle["totals"][field])
             if is_counted and fields[field] is None:
                 del fields[field]
                 text = f"skipped {quoted(field)}, because an empty cell means it was not counted"
@@ -205,12 +216,3 @@ def _contested_edits(fields: dict[str, Any], obstacle: ImportObstacle) -> list[s
         for name, value in fields.items()
         if name in names and FieldValue.of(value) != FieldValue.of(contested.get(name))
     ]
-
-
-def _is_same(value: object, total: object) -> bool:
-    """Return whether a cell shows a total, even if it is text or has another order."""
-    if isinstance(total, list) and isinstance(value, list):
-        return set(map(repr, value)) == set(map(repr, total))
-    with suppress(InvalidOperation):
-        return Decimal(str(value)) == Decimal(str(total))
-    return value == total

@@ -37,8 +37,10 @@ def test_export_has_every_page_and_only_the_matches(node, tmp_path):
     done = node.type("records", "export", "items", "qty > 0", "--output", str(tmp_path / "a.jsonl"))
     assert f"{PAGE_MAX + 1:,} records" in done.out, done
     assert "records update-many items" in done.err
-    lines = map(json.loads, (tmp_path / "a.jsonl").read_text().splitlines())
-    assert list(lines) == [{"id": name, **value} for name, value in items.items()][1:]
+    lines = list(map(json.loads, (tmp_path / "a.jsonl").read_text().splitlines()))
+    versions = [line.pop("_version") for line in lines]
+    assert lines == [{"id": name, **value} for name, value in items.items()][1:]
+    assert versions[0] == f"v{node.process.client.records('items').get('i0001').version}"
     words = ["records", "export", "items", "--output", "-", "--format", "csv"]
     with redirect_stdout(io.TextIOWrapper(io.BytesIO())) as pipe:
         assert main([*words, "--home", str(node.home)]) == 0
@@ -73,8 +75,20 @@ def test_stopped_node_is_indexed_once_for_all_pages(tmp_path, monkeypatch):
             stopped.process.client.records("items").update_many({name: {} for name in "abcde"})
         with patch.object(service, "build_offline", wraps=service.build_offline) as build:
             stopped.must("records", "export", "items", "--output", str(tmp_path / "a.csv"))
-    assert (tmp_path / "a.csv").read_text("utf-8-sig").replace('"', "").split() == ["id", *"abcde"]
+    rows = csv.reader((tmp_path / "a.csv").read_text("utf-8-sig").splitlines())
+    assert [record_id for record_id, _ in rows] == ["id", *"abcde"]
     build.assert_called_once()
+
+
+def test_edited_export_keeps_the_edits_that_were_made_on_the_node(node, tmp_path):
+    path = tmp_path / "a.csv"
+    people = node.process.client.records("people")
+    people.update_many({"1": {"name": "Ann"}, "2": {"name": "Bob"}})
+    node.must("records", "export", "people", "--output", str(path))
+    people.update("2", {"name": "Rob"})
+    path.write_bytes(path.read_bytes().replace(b"Ann", b"Anna"))
+    node.must("records", "update-many", "people", str(path))
+    assert stored(node, "people") == {"1": {"name": "Anna"}, "2": {"name": "Rob"}}
 
 
 def test_node_that_stops_halfway_leaves_the_existing_file_alone(tmp_path):
@@ -86,7 +100,7 @@ def test_node_that_stops_halfway_leaves_the_existing_file_alone(tmp_path):
         def call(self, _operation, *_arguments, after=None, **_options):
             if after:
                 raise NoNode("the node has stopped")
-            record = {"id": "a", "value": {}, "files": {}, "conflicts": {}}
+            record = {"id": "a", "value": {}, "version": "0", "files": {}, "conflicts": {}}
             return {"records": [record], "after": "more", "notes": [], "position": "1"}
 
     (old := tmp_path / "old.csv").write_text("old")

@@ -12,11 +12,14 @@ from akshi_mesh.features.records import export
 from akshi_mesh.features.records.escaping import escaped, unescaped
 from akshi_mesh.features.records.export import ExportFormat, RecordExport
 
+VERSION = "1234567890123456789012345678e123"  # a spreadsheet would take it for a number
+CELL = f"v{VERSION}"
+
 
 def exported(values, file_format=ExportFormat.CSV, **more):
     """Return the export of `values`, which has the fields by ID, and its bytes."""
     records = [
-        {"id": record_id, "value": value, "files": {}, "conflicts": {}, **more}
+        {"id": record_id, "value": value, "version": VERSION, "files": {}, "conflicts": {}, **more}
         for record_id, value in values.items()
     ]
     file = io.BytesIO()
@@ -32,7 +35,12 @@ def rows_of(data, delimiter=","):
 
 def test_csv_has_a_bom_crlf_and_a_column_for_a_field_of_any_record():
     _, data = exported({"007": {"n": -2, "name": "Zoë; a"}, "b": {"ok": True, "n": None}})
-    lines = '"id","n","name","ok"', '"007",-2,"Zoë; a",', '"b",,,true', ""
+    lines = (
+        '"id","n","name","ok","_version"',
+        f'"007",-2,"Zoë; a",,"{CELL}"',
+        f'"b",,,true,"{CELL}"',
+        "",
+    )
     assert data == "\r\n".join(lines).encode("utf-8-sig")
 
 
@@ -41,12 +49,12 @@ def test_csv_has_a_bom_crlf_and_a_column_for_a_field_of_any_record():
 )
 def test_text_that_could_be_a_formula_gets_an_apostrophe_also_as_an_id_or_a_header(text):
     _, data = exported({text: {text: text}})
-    assert rows_of(data) == [["id", f"'{text}"], [f"'{text}", f"'{text}"]]
+    assert rows_of(data) == [["id", f"'{text}", "_version"], [f"'{text}", f"'{text}", CELL]]
 
 
 @pytest.mark.parametrize("text", ["a=1", "-5", "-19.50", "2030-01-31", "it's"])
 def test_other_text_is_unchanged(text):
-    assert rows_of(exported({"a": {"x": text}})[1])[1] == ["a", text]
+    assert rows_of(exported({"a": {"x": text}})[1])[1] == ["a", text, CELL]
 
 
 @pytest.mark.parametrize("text", ["a{}=1+1", "a\n@SUM(A1)", 'a{}"=1+1'])
@@ -75,20 +83,20 @@ def test_import_options_name_the_type_of_each_column_that_is_not_text():
 
 def test_semicolons_come_with_decimal_commas_that_cannot_be_read_as_thousands():
     _, data = exported({"a": {"x": 1.5}, "b": {"x": 1.125}, "c": {"x": 2}}, ExportFormat.SEMICOLONS)
-    assert rows_of(data, ";") == [["id", "x"], ["a", "1,5"], ["b", "1,1250"], ["c", "2"]]
+    assert [row[1] for row in rows_of(data, ";")] == ["x", "1,5", "1,1250", "2"]
 
 
 @pytest.mark.parametrize("name", ["id", "ID"])
 def test_field_called_id_does_not_hide_the_id(name):
     result, data = exported({"a": {name: "b"}}, ExportFormat.JSON_LINES)
-    assert json.loads(data) == {"_id": "a", name: "b"}
+    assert json.loads(data) == {"_id": "a", name: "b", "_version": CELL}
     assert result.import_options() == ["--id", "_id"]
 
 
 def test_notes_count_what_is_left_out_or_changed():
     value = {"photo": {"name": "a.jpg"}, "key": "[redacted]", "raw": "a\0", "long": "x" * 40_000}
     result, data = exported({"a": value}, files={"photo": "place"}, conflicts={"key": []})
-    assert rows_of(data)[0] == ["id", "key", "raw", "long"]
+    assert rows_of(data)[0] == ["id", "key", "raw", "long", "_version"]
     assert b"\0" not in data
     said = "\n".join(result.notes())
     for words in ("history", "1 file", "conflicts in 1 record", "[redacted]", "NUL", "32,767"):
@@ -97,7 +105,7 @@ def test_notes_count_what_is_left_out_or_changed():
 
 
 def test_only_csv_limits_the_number_of_columns(monkeypatch):
-    monkeypatch.setattr(export, "COLUMNS_MAX", 3)
+    monkeypatch.setattr(export, "COLUMNS_MAX", 4)
     values = {name: {name: 1} for name in "abc"}
     with pytest.raises(BadRequest):
         exported(values)

@@ -11,7 +11,7 @@ from akshi_mesh.api.errors import RecordConflict
 from akshi_mesh.commands.records.importing.checking import CheckedFile
 from akshi_mesh.commands.records.importing.findings import ImportFindings
 from akshi_mesh.commands.records.importing.options import ImportOptions
-from akshi_mesh.commands.records.importing.staging import Staging
+from akshi_mesh.commands.records.importing.staging import StagedUpdate, Staging
 from akshi_mesh.commands.records.importing.writing import ImportWriter
 from akshi_mesh.features.records import operations
 from sync.errors import RecordRefused
@@ -23,7 +23,7 @@ def is_accepted(obstacles, fields, *, force):
     options = ImportOptions(file=Path("a.csv"), force=force)
     checked = CheckedFile(ImportFindings("a.csv"), [])
     with closing(Staging()) as staging, suppress(RecordConflict):
-        staging.add_update(2, "17", json.dumps(fields), is_stored=True)
+        staging.add_update(StagedUpdate(2, "17", fields, "", {}), is_stored=True)
         ImportWriter(node, "notes", options, staging, checked).check()
         return True
     return False

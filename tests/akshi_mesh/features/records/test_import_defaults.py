@@ -74,7 +74,8 @@ def test_export_changes_nothing_when_it_is_imported(load, records, exported, opt
 
 def test_edit_of_an_export_gets_the_type_of_its_field(load, records, exported):
     records.update("a", {"n": 4, "ok": True, "tel": "+46 70 123", "t": "a;=1"})
-    load(exported().replace("4,", "5,").replace("true", "FALSE").replace("1", "7"))
+    edited = exported().replace("4,", "5,").replace("true", "FALSE")
+    load(edited.replace(" 123", " 723").replace("=1", "=7"))
     assert values(records) == {"a": {"n": 5, "ok": False, "tel": "+46 70 723", "t": "a;=7"}}
 
 

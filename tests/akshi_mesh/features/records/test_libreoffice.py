@@ -71,9 +71,12 @@ def test_export_that_libreoffice_saved_is_imported_again(node, tmp_path, extensi
     done = node.must("records", "export", "items", "--output", str(exported), "--json", *flags)
     options = shlex.split(done.objects[0]["import_command"])[5:]
     saved = saved_again(exported, extension, f"--infilter={OPENING[has_semicolons]}")
+    items = node.process.client.records("items")
+    items.update("a1", {"qty": 1})  # only a version that has survived keeps this without a refusal
     assert "0 records written" in node.must("records", "update-many", "items", str(saved)).out
+    items.update("a1", {"qty": ITEMS["a1"]["qty"]})
     if extension == "csv":
-        assert len(next(csv.reader(saved.read_text().splitlines(), delimiter=";"))) == 9
+        assert len(next(csv.reader(saved.read_text().splitlines(), delimiter=";"))) == 10
     journal = f"{extension}-{has_semicolons}".lower()
     node.must("records", "update-many", journal, str(saved), *options)
     found = {record.id: record.value for record in node.process.client.records(journal).list()}

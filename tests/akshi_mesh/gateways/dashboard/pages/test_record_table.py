@@ -105,9 +105,12 @@ async def test_export_has_the_matches_as_they_are_shown_and_needs_a_login(tmp_pa
         assert int(reply.headers["content-length"]) == len(reply.text.encode())
         rows = list(map(json.loads, reply.text.splitlines()))
         assert len(rows) == 60
+        found = await office.node.call(records.get, JOURNAL, "p001")
+        assert rows[0].pop("_version") == f"v{found['record']['version']}"
         assert rows[0] == {"id": "p001", "name": "Émile [redacted]", "-rank": 199}
         whole = await browser.ask(EXPORT, form=form | {"format": "csv"})
         assert len(whole.text.splitlines()) == 121
+        assert whole.text.splitlines()[0].endswith(',"_version"')
         assert "--unescape --type=-rank=integer" in words(await browser.ask(TABLE))
         assert (await browser.ask(EXPORT, form=form, cookie=None)).status == 403
         assert (await browser.ask(EXPORT, form=form | {"format": "xls"})).status == 400
