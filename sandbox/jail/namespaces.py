@@ -244,8 +244,8 @@ def _make_root(
     # Create links only after pivot_root. The program's author chose their names, so ".." could
     # otherwise escape to the host.
     for grant in granted:
-        for link in grant.links:
-            _link(link, grant.path)
+        for name, target in grant.links:
+            _link(name, target)
     for path in policy.blanks:  # likewise, as a symlink may have replaced the file since the scan
         os.close(os.open("/.blank", os.O_CREAT | os.O_CLOEXEC, 0o444))
         libc.syscall(mount, b"/.blank", os.fsencode(path), None, _MS_BIND, None)
@@ -346,7 +346,7 @@ def _copy_device(path: str, copy: str) -> bool:
     return True
 
 
-def _link(name: str, real: str) -> None:
+def _link(name: str, target: str) -> None:
     with contextlib.suppress(OSError):  # the name may lie inside a mounted path
         os.makedirs(os.path.dirname(name), mode=0o755, exist_ok=True)
-        os.symlink(real, name)
+        os.symlink(target, name)

@@ -151,7 +151,7 @@ class PathGrant(NamedTuple):
 
     path: str  # with symlinks resolved
     rights: int  # a bit mask of Landlock rights
-    links: tuple[str, ...]  # the policy's other names for the path, which become symlinks
+    links: tuple[tuple[str, str], ...]  # (name, target) of the symlinks that lead to it in the jail
 
     @property
     def may_write(self) -> bool:
@@ -165,8 +165,8 @@ class PathGrant(NamedTuple):
 def grants(policy: JailPolicy) -> list[PathGrant]:
     """Resolve the policy's allowed paths, parents first.
 
-    Paths inside a writable path are skipped, because the program could have planted a symlink there
-    in an earlier run.
+    Paths that are inside a writable path, or lead through a symlink there, are skipped, because the
+    program could have planted that symlink in an earlier run.
 
     Raises:
         CannotJail: A path does not exist, would expose one of `policy.hidden`, or would let the
@@ -195,21 +195,27 @@ def grants(policy: JailPolicy) -> list[PathGrant]:
     for path, rights in requested:
         if _passes_through(path, writable):
             continue
-        real = _resolve(path)
+        real, links = _resolve(path)
+        if any(_passes_through(name, writable) for name, _ in links):
+            continue
         if any(_is_below(real, secret) or _is_below(secret, real) for secret in hidden):
             raise CannotJail(f"{path} would expose the node's private files")
         before = found.get(real, PathGrant(real, 0, ()))
-        links = (*before.links, path) if path != real else before.links
+        if path != real:  # for when the jail has its own directory in a link's place, as with /tmp
+            links.append((path, real))
         # A writable path is never executable, even if it is also listed as such.
         both = landlock.CHANGE if landlock.CHANGE in (before.rights, rights) else rights
         found[real] = PathGrant(
-            real, both | (before.rights if both != landlock.CHANGE else 0), links
+            real, both | (before.rights if both != landlock.CHANGE else 0), (*before.links, *links)
         )
     return sorted(found.values(), key=lambda grant: (grant.path.count("/"), grant.path))
 
 
-def _resolve(path: str) -> str:
-    """Return the real path of `path`, with symlinks resolved.
+def _resolve(path: str) -> tuple[str, list[tuple[str, str]]]:
+    """Return the real path of `path`, and the name and target of each symlink on the way.
+
+    The jail needs all of those symlinks, because a mounted directory can refer to any of them. For
+    example, a virtual environment's `bin/python` names the linked folder that pyenv or uv made.
 
     Unlike `os.path.realpath`, this raises `CannotJail` if the path does not exist (`missing/..`),
     or if it goes through a symlink in /proc (`/proc/self/cwd`), whose target can depend on the
@@ -218,6 +224,7 @@ def _resolve(path: str) -> str:
     if not os.path.exists(path):
         raise CannotJail(f"{path} does not exist")
     real = "/"
+    links = []
     names = path.split("/")
     while names:
         real = os.path.normpath(os.path.join(real, names.pop(0)))
@@ -225,9 +232,10 @@ def _resolve(path: str) -> str:
             if _is_below(real, "/proc"):
                 raise CannotJail(f"{path} leads through the symlink {real}; use the real path")
             target = os.readlink(real)
+            links.append((real, target))
             real = "/" if os.path.isabs(target) else os.path.dirname(real)
             names[:0] = target.split("/")
-    return real
+    return real, links
 
 
 def _passes_through(path: str, writable: list[str]) -> bool:

@@ -1,6 +1,7 @@
 """Helpers for running programs in the jail, as root or as an ordinary user."""
 
 import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -39,6 +40,9 @@ def nothing(found: dict[str, object]) -> bool:
 
 def world_executable_python() -> str:
     """Return our Python, or skip the test if another user cannot run it."""
-    if not all(parent.stat().st_mode & 1 for parent in Path(BASE_PYTHON).parents):
+    # A link on the way to it may be in root's home, even if the interpreter itself is not.
+    who = (f"--reuid={ORDINARY}", f"--regid={ORDINARY}", "--clear-groups")
+    trial = ("/usr/bin/setpriv", *who, "/usr/bin/env", sys.executable, "-IS", "-c", "")
+    if IS_ROOT and subprocess.run(trial, capture_output=True, check=False).returncode:
         pytest.skip(f"only root can run {sys.executable}")
     return sys.executable

@@ -104,6 +104,7 @@ def apparmor(session: Session) -> None:
 
 def _findings(session: Session) -> Iterator[Finding]:
     from akshi_mesh.features.inference.checks import findings as model_findings
+    from akshi_mesh.features.inference.checks import helper_findings
     from akshi_mesh.features.node import network_checks
 
     yield from check_program()
@@ -119,6 +120,7 @@ def _findings(session: Session) -> Iterator[Finding]:
         yield check_config(config)
         yield from network_checks.certificate_findings(config)
         yield from model_findings(config)
+        yield from helper_findings(config, session.home)
         from akshi_mesh.features.proxy.environment import unused_proxy
 
         if notice := unused_proxy(config):

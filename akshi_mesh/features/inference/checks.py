@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.config.model import Config
+    from akshi_mesh.process.home import Home
 
 
 def local_routes(config: Config) -> list[str]:
@@ -41,3 +42,33 @@ def findings(config: Config) -> list[Finding]:
             why = f"{'; '.join(notes)}; the route's prices are set in runtime.toml"
             found.append({"what": f"model {route.name}", "ok": True, "why": why, "remedy": ""})
     return found
+
+
+def helper_findings(config: Config, home: Home) -> list[Finding]:
+    """Start the helper process as the node does, if a route needs it."""
+    from akshi_mesh.features.inference.config import RouterConfig
+    from akshi_mesh.features.inference.routes import PLAIN
+
+    routes = config.section(RouterConfig).spec.routes
+    dialects = {route.dialect for route in routes if not route.node} - {PLAIN}
+    if not dialects:
+        return []
+    import trio
+
+    from akshi_mesh.api.findings import failed, passed
+    from akshi_mesh.features.inference.side_process import WITHOUT_JAIL, SideProcess
+    from sandbox.errors import JailMissing
+
+    what = "model helper"
+    hidden = (str(home.security), str(home.database_path))
+    side = SideProcess(hidden, needs_jail=not config.sandbox.accepts_no_jail)
+    try:
+        why = trio.run(side.try_start, dialects)
+    except JailMissing as missing:
+        return [failed(what, f"it cannot be jailed: {missing.why}", WITHOUT_JAIL)]
+    except OSError as failure:
+        why = f"it did not start: {failure}"
+    if why:
+        return [failed(what, why, "install akshi-mesh again, to repair its dependencies")]
+    how = f"without a jail: {side.no_jail}" if side.no_jail else "in its jail"
+    return [passed(what, f"started {how}")]

@@ -30,6 +30,7 @@ START_S: Final = 120.0  # importing the libraries takes 3 s, or far longer on a 
 STALL_S: Final = 30.0  # without a PONG; the slowest known event takes one second
 PING_S: Final = 2.0  # the ping interval while prompts are in flight
 LINE_BYTES_MAX: Final = 4 * BYTES_MAX  # the total size of all frames for one prompt
+WITHOUT_JAIL: Final = 'to run it without a jail, set minimum = "process" under [sandbox]'
 _EXITED: Final = "the helper process exited"
 
 
@@ -145,10 +146,7 @@ class SideProcess:
             try:
                 why = await self._serve()
             except JailMissing as missing:
-                why = told = (
-                    f"the helper process cannot be jailed: {missing.why}; to run it without a "
-                    'jail, set minimum = "process" under [sandbox]'
-                )
+                why = told = f"the helper process cannot be jailed: {missing.why}; {WITHOUT_JAIL}"
             except OSError as failure:
                 why = str(failure)
             self.pid = None
@@ -162,17 +160,27 @@ class SideProcess:
             else:
                 self.need(self._dialects)
 
-    async def _serve(self) -> str:
+    async def try_start(self, dialects: Iterable[str]) -> str:
+        """Start the process, have it load `dialects`, and stop it. Use this instead of `run`.
+
+        Return why that failed, or "". Raises JailMissing and OSError, as `running_side` does.
+        """
+        self.need(dialects)
+        return await self._serve(is_trial=True)
+
+    async def _serve(self, *, is_trial: bool = False) -> str:
         """Run the helper process until it exits. Return why, or "" if it was no longer needed."""
         self._has_answered = False
         self._stderr_tail = b""
         why = ""
         async with self._started() as program, trio.open_nursery() as nursery:
             self.pid = program.pid
+            if self.no_jail and not is_trial:
+                log.warning("inference.side_process_unjailed", why=self.no_jail)
 
             async def watch() -> None:
                 nonlocal why
-                why = await self._watch()
+                why = await self._watch(is_trial=is_trial)
                 nursery.cancel_scope.cancel()
 
             nursery.start_soon(watch)
@@ -187,11 +195,9 @@ class SideProcess:
     async def _started(self) -> AsyncIterator[Any]:
         jail = await trio.to_thread.run_sync(policy, self._hidden)
         async with running_side(jail, needs_jail=self.needs_jail) as (program, self.no_jail):
-            if self.no_jail:
-                log.warning("inference.side_process_unjailed", why=self.no_jail)
             yield program
 
-    async def _watch(self) -> str:
+    async def _watch(self, *, is_trial: bool) -> str:
         """Ping the helper process regularly while it has prompts in progress.
 
         Return an error message if it stops responding, or "" once no model or prompt needs it.
@@ -207,6 +213,8 @@ class SideProcess:
                 await self._pong.wait()
             if not self._pong.is_set():
                 return f"it did not respond for {limit_s:g} s"
+            if is_trial:
+                break
             loaded |= wanted
             if self._lines:
                 await trio.sleep(PING_S)

@@ -60,3 +60,14 @@ def test_public_etc_files_exclude_those_that_may_hold_passwords(tmp_path, monkey
     monkeypatch.setattr(public_files, "ETC", tmp_path)
     shown = {os.path.relpath(path, tmp_path) for path in public_files.public_files()}
     assert shown == {"services", "maven/m2.conf", "java-17-openjdk/security"}
+
+
+def test_link_in_a_writable_folder_is_not_followed_from_outside_it(tmp_path):
+    (tmp_path / "writable").mkdir()
+    (tmp_path / "private").touch()
+    (tmp_path / "writable/planted").symlink_to(tmp_path / "private")
+    (tmp_path / "settings").symlink_to("writable/planted")
+    allowed = policy.JailPolicy(
+        argv=("program",), read=(f"{tmp_path}/settings",), write=(f"{tmp_path}/writable",)
+    )
+    assert str(tmp_path / "private") not in [grant.path for grant in policy.grants(allowed)]
