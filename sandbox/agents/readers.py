@@ -1,7 +1,7 @@
 """Implements `ReaderPort` with jailed processes that extract text from documents.
 
     call ──▶ the user's idle process, or a new one ──▶ result; stays idle for a minute
-                    └── crashes or hangs ──▶ a new process, which skips that page
+                    └── crashes ──▶ a new process, which skips that page
 
 A malicious file that compromises a process could see the files read after it, so each process
 serves only one agent and one sender.
@@ -10,6 +10,7 @@ serves only one agent and one sender.
 import json
 import math
 import shutil
+import signal
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -25,6 +26,7 @@ from sandbox.capabilities.reader import DocumentSource
 from sandbox.errors import ActFailed, FaultCode, JailMissing, ProgramNotStarted
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sandbox.jail.policy import JailPolicy
+from sandbox.kernel import libc
 from sandbox.reader.frames import (
     BLOCK_BYTES,
     BROKEN_PAGES_MAX,
@@ -56,6 +58,7 @@ sys.path += sys.argv[2].split(":")
 from sandbox.reader.serve import main
 main()
 """
+_KILLED: Final = 128 + signal.SIGKILL
 _GIVEN_UP: Final = {
     "why": "it is broken, or takes too much memory or time",
     "remedy": "split it, or print it as a new PDF",
@@ -63,7 +66,11 @@ _GIVEN_UP: Final = {
 
 
 class ReaderLost(Exception):
-    """The reader process exited, hung, or sent an invalid frame."""
+    """The reader process exited, or sent an invalid frame."""
+
+
+class ReaderKilled(ReaderLost):
+    """Something else killed the reader process, such as the kernel when memory ran out."""
 
 
 def reader_policy(hidden: Sequence[str], tesseract: str | None) -> JailPolicy:
@@ -120,8 +127,8 @@ class _ReaderProcess:
         """Ask the process to extract text from the file `source`, and return its response.
 
         `first` is the file's first block; the process requests the others as needed. Raises
-        ActFailed if the file changes while it is being read, and ReaderLost if the process exits,
-        times out or violates the protocol. Errors from `source` propagate.
+        ActFailed if the file changes while it is being read or the process times out, and
+        ReaderLost if the process exits or violates the protocol. Errors from `source` propagate.
         """
         self.page = 0
         asked = framed(ReaderFrame.REQUEST, json.dumps(request).encode())
@@ -142,22 +149,31 @@ class _ReaderProcess:
                         return await self._take(size)
                     case _:
                         break
-        raise ReaderLost
+            raise ReaderLost
+        # The process ends itself if a file takes too much CPU time, so it must have had too little.
+        why = f"the document reader did not finish within {ANSWER_S_MAX:g} s on this busy machine"
+        raise ActFailed(FaultCode.UNAVAILABLE, why)
 
     async def _send(self, data: bytes) -> None:
         try:
             await self._pipes.stdin.send_all(data)
         except trio.BrokenResourceError:
-            raise ReaderLost from None
+            raise await self._loss() from None
 
     async def _take(self, size: int) -> bytes:
         while len(self._buffer) < size:
             if not (data := await self._pipes.stdout.receive_some()):
-                raise ReaderLost
+                raise await self._loss()
             self._buffer += data
         taken = bytes(self._buffer[:size])
         del self._buffer[:size]
         return taken
+
+    async def _loss(self) -> ReaderLost:
+        """Return the error for a process that has closed its pipes."""
+        # On Linux, none of the reader's own limits sends SIGKILL. On macOS, its memory limit does.
+        is_killed = await self._pipes.wait() == _KILLED and libc.LINUX
+        return ReaderKilled() if is_killed else ReaderLost()
 
 
 class Readers:
@@ -204,6 +220,9 @@ class Readers:
                     answer = await process.ask(request, first.data, source)
                 except BaseException as failure:
                     process.scope.cancel()
+                    if isinstance(failure, ReaderKilled) and is_new:
+                        why = "the document reader was killed; the machine may be out of memory"
+                        raise ActFailed(FaultCode.UNAVAILABLE, why) from failure
                     if not isinstance(failure, ReaderLost):
                         raise
                 else:

@@ -6,7 +6,9 @@ images and for fonts without a Unicode mapping. Such pages go through OCR, or ge
 
 import ctypes
 import math
+import os
 import re
+import signal
 import subprocess
 from collections.abc import Iterator
 from typing import IO, Any, Final
@@ -118,7 +120,12 @@ class PdfFile:
         try:
             seen = ocr.recognise(*_picture_of(page))
         except (OSError, subprocess.SubprocessError) as failure:
-            if isinstance(failure, OSError) or getattr(failure, "returncode", 0) == _LOADER_FAILED:
+            code = getattr(failure, "returncode", 0)
+            if code == -signal.SIGKILL:
+                # The machine ran out of memory. A remark would be final, but the node reports a
+                # killed reader as an error that passes.
+                os._exit(128 + signal.SIGKILL)
+            if isinstance(failure, OSError) or code == _LOADER_FAILED:
                 remedy = "tesseract cannot start in the reader's jail; use your system's package"
                 return text, Remark(why, remedy)
             return text, Remark(why, "see that tesseract works and has a language installed")

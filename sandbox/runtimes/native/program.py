@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 import trio
 
@@ -126,10 +126,10 @@ def _explained(level: str, spaces: str) -> NativeJail:
     return NativeJail(None, f"no namespaces here: {why}", remedy=remedy)
 
 
-class Program:
-    """A running program in its jail, with the pipes `stdin`, `stdout` and `stderr`."""
+class _Child:
+    """A child process with the pipes `stdin`, `stdout` and `stderr`."""
 
-    def __init__(self, process: subprocess.Popen[bytes], lifeline: int) -> None:
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
         assert process.stderr is not None
@@ -138,22 +138,43 @@ class Program:
         self.stderr = trio.lowlevel.FdStream(os.dup(process.stderr.fileno()))
         for pipe in (process.stdin, process.stdout, process.stderr):
             pipe.close()
-        self.pid = process.pid  # the launcher's PID
+        self.pid = process.pid
         self._process = process
-        self._lifeline = lifeline
-        self._closing = threading.Lock()
-        self._pidfd = libc.pidfd_open(process.pid)
 
     async def wait(self) -> int:
-        """Wait until the program and all its children have exited, and return the exit code.
+        """Wait until the process has exited, and return its exit code.
 
         As in a shell, a program that was killed by signal N has the code 128 + N.
         """
         if self._process.returncode is None:
-            await trio.lowlevel.wait_readable(self._pidfd)
-            self._process.wait()
+            await self._reap()
         code = self._process.returncode
         return code if code >= 0 else 128 - code
+
+    async def _reap(self) -> None:
+        await trio.to_thread.run_sync(self._process.wait, abandon_on_cancel=True)
+
+    async def close_pipes(self) -> None:
+        for pipe in (self.stdin, self.stdout, self.stderr):
+            with contextlib.suppress(trio.ClosedResourceError):
+                await pipe.aclose()
+
+
+class Program(_Child):
+    """A running program in its jail.
+
+    `pid` and `wait` refer to the launcher, which exits after the program and all its children.
+    """
+
+    def __init__(self, process: subprocess.Popen[bytes], lifeline: int) -> None:
+        super().__init__(process)
+        self._lifeline = lifeline
+        self._closing = threading.Lock()
+        self._pidfd = libc.pidfd_open(process.pid)
+
+    async def _reap(self) -> None:
+        await trio.lowlevel.wait_readable(self._pidfd)
+        self._process.wait()
 
     def kill(self) -> None:
         """Kill the program and its children, without waiting. May be called from any thread."""
@@ -172,9 +193,7 @@ class Program:
             if self._process.returncode is None:
                 self._process.kill()
                 await self.wait()
-            for pipe in (self.stdin, self.stdout, self.stderr):
-                with contextlib.suppress(trio.ClosedResourceError):
-                    await pipe.aclose()
+            await self.close_pipes()
         if self._pidfd >= 0:
             os.close(self._pidfd)
             self._pidfd = -1
@@ -207,13 +226,15 @@ async def running(
 
 
 @contextlib.asynccontextmanager
-async def without_jail(jail: JailPolicy) -> AsyncIterator[Any]:
+async def without_jail(jail: JailPolicy) -> AsyncIterator[_Child]:
     """Run the program described by `jail` without any sandbox, and kill it after the block.
 
     The program must exit at EOF on stdin, so that it does not outlive a crashed node.
     """
     pipe = subprocess.PIPE
-    process = await trio.lowlevel.open_process(
+    # Start it from this thread. The kernel sends a parent-death signal when the starting thread
+    # ends, and trio's `open_process` uses a worker thread that ends after ten idle seconds.
+    process = subprocess.Popen(  # noqa: ASYNC220 - it blocks for the 1 to 2 ms of an exec
         jail.argv,
         env=dict(jail.env),
         cwd=jail.cwd,
@@ -223,15 +244,14 @@ async def without_jail(jail: JailPolicy) -> AsyncIterator[Any]:
         pass_fds=jail.channels,
         start_new_session=True,  # so that Ctrl-C only reaches the node
     )
+    child = _Child(process)
     try:
-        yield process
+        yield child
     finally:
         process.kill()
         with trio.CancelScope(shield=True):
-            await process.wait()
-            for stream in (process.stdin, process.stdout, process.stderr):
-                assert stream is not None, "all three are pipes"
-                await stream.aclose()
+            await child.wait()
+            await child.close_pipes()
 
 
 def require(found: NativeJail) -> Level:

@@ -66,6 +66,7 @@ async def running_side(
         OSError: It cannot start at all.
     """
     async with AsyncExitStack() as stack:
+        program: Any
         try:
             level = require(await trio.to_thread.run_sync(probe))
             program = await stack.enter_async_context(running(jail, level))

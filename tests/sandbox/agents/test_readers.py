@@ -3,7 +3,11 @@
 import base64
 import json
 import os
+import random
 import signal
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -13,6 +17,8 @@ import trio
 from sandbox.agents import readers
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.readers import Readers
+from sandbox.capabilities.filesystem import FilePiece
+from sandbox.capabilities.reader import DocumentSource
 from sandbox.errors import FaultCode
 from sandbox.runtimes.native.program import NativeJail
 from tests.akshi_mesh.http.world import OneSecret
@@ -150,6 +156,83 @@ async def test_page_that_kills_the_reader_does_not_affect_other_pages(
         assert note["why"] == "it takes too much memory or time"
 
 
+BOTH_JAILS = pytest.mark.parametrize(
+    "jail", [None, NativeJail(None, "no landlock")], ids=["native", "worker"]
+)
+
+
+@BOTH_JAILS
+async def test_reader_outlives_the_threads_of_the_node(tmp_path, monkeypatch, jail):
+    """Trio ends a thread after ten idle seconds, and a read on a busy machine takes longer."""
+    threads = []
+
+    async def run_sync(function, *arguments, **_):
+        threads.append(thread := ThreadPoolExecutor(1))
+        return thread.submit(function, *arguments).result()
+
+    def end_threads():
+        while threads:
+            with threads.pop() as thread:
+                entry = Path(f"/proc/self/task/{thread.submit(threading.get_native_id).result()}")
+            while entry.exists():  # the kernel is done with it shortly after `join`
+                time.sleep(0.001)
+
+    async def read(offset, size):
+        if offset:  # the reader has started, and is in the middle of the file
+            end_threads()
+        return FilePiece(book[offset : offset + size], len(book), 0, "")
+
+    picture = random.Random(0).randbytes(readers.BLOCK_BYTES * 2).hex()
+    book = xlsx("<row><c><v>7</v></c></row>", more={"xl/media/a": picture})
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_sync)
+    async with shelf_in(tmp_path, jail) as shelf:
+        source = DocumentSource("a.xlsx", "", read, table_form="sheet 0")
+        answer = json.loads(await shelf.service.read(None, source, 0))
+    end_threads()
+    assert (answer["notes"], answer["sections"]) == ([], [{"text": '[1, ["7"], "n", {}]'}])
+
+
+@BOTH_JAILS
+@pytest.mark.parametrize("trouble", ["no CPU", "no memory"])
+async def test_overloaded_machine_is_not_blamed_on_the_file(tmp_path, monkeypatch, jail, trouble):
+    ask = readers._ReaderProcess.ask
+
+    async def overloaded(process, *arguments):
+        pid = process._pipes.pid
+        while children := Path(f"/proc/{pid}/task/{pid}/children").read_text():
+            pid = int(children)
+        os.kill(pid, signal.SIGSTOP if trouble == "no CPU" else signal.SIGKILL)
+        return await ask(process, *arguments)
+
+    async with shelf_in(tmp_path, jail) as shelf:
+        write_pdf(shelf.root / "a.pdf", "one")
+        with monkeypatch.context() as patch:
+            patch.setattr(readers._ReaderProcess, "ask", overloaded)
+            if trouble == "no CPU":
+                patch.setattr(readers, "ANSWER_S_MAX", 0.01)
+            fault = await shelf.ask("file", path="/shelf/a.pdf")
+        assert getattr(fault, "code", fault) is FaultCode.UNAVAILABLE
+        assert await shelf.texts("a.pdf") == ["one"]
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGXCPU])
+async def test_only_a_killed_tesseract_makes_the_read_fail(tmp_path, monkeypatch, number):
+    before_start(
+        monkeypatch,
+        "import subprocess\nfrom sandbox.reader import ocr, pdf\n"
+        f"def ended(*_): raise subprocess.CalledProcessError(-{number}, 'tesseract')\n"
+        "ocr.recognise, ocr.has_tesseract = ended, lambda: True\n"
+        "pdf._is_picture = lambda *_, **__: True",
+    )
+    async with shelf_in(tmp_path) as shelf:
+        write_pdf(shelf.root / "a.pdf", "one")
+        answer = await shelf.ask("file", path="/shelf/a.pdf")
+    if number == signal.SIGKILL:
+        assert getattr(answer, "code", answer) is FaultCode.UNAVAILABLE
+    else:
+        assert "tesseract" in answer["notes"][0]["remedy"]
+
+
 SAMPLES = {
     "c.md": (b"# C#\n[a]: http://b\xc3\xbc.example\n\np | q\n-|-\n1 | &auml;", "'p | q'"),
     "d.html": (b"<font>10<sup>6", "10^6"),
@@ -159,7 +242,7 @@ SAMPLES = {
 }
 
 
-@pytest.mark.parametrize("jail", [None, NativeJail(None, "no landlock")], ids=["native", "worker"])
+@BOTH_JAILS
 async def test_photo_is_scaled_down_in_both_jails_and_only_on_request(tmp_path, jail):
     raw = base64.b64encode(jpeg(3_136, 64, quarters)).decode()
     async with shelf_in(tmp_path, jail) as shelf:
@@ -169,7 +252,7 @@ async def test_photo_is_scaled_down_in_both_jails_and_only_on_request(tmp_path, 
         assert (await shelf.ask("part", raw=raw, **{"as": "video"})).code == FaultCode.INVALID
 
 
-@pytest.mark.parametrize("jail", [None, NativeJail(None, "no landlock")], ids=["native", "worker"])
+@BOTH_JAILS
 async def test_reader_works_in_both_jails_without_file_or_socket_access(
     tmp_path, monkeypatch, jail
 ):
