@@ -13,6 +13,7 @@ import pytest
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.client import Client
+from akshi_mesh.commands.service import commands as service
 from akshi_mesh.features.client import operations as clients
 from akshi_mesh.features.node import operations as nodes
 from akshi_mesh.features.workspace import operations as workspaces
@@ -67,17 +68,31 @@ def test_unknown_argument_or_operation_suggests_restart(node):
     assert first.value.hint == "upgrade the node if you have not yet, then run: akshi-node restart"
 
 
-@pytest.mark.parametrize("release", ["0.2.0", None])
-def test_restart_warns_if_old_release_is_still_running(
-    node, tmp_path, capsys, monkeypatch, release
-):
+def restart_into(release, home, monkeypatch):
+    """Run `restart` on a node that runs `release` afterwards, and return the exit code."""
     status = {"did": "d", "listen": None, "agents": [], "sandbox": {"level": "jail"}, "pid": 7}
-    status |= {"up_s": 0, "start_to_ready_s": 1, "peers": []}
-    status["version"] = release or metadata.version("akshi-mesh")
+    status |= {"up_s": 0, "start_to_ready_s": 1, "peers": [], "version": release}
     monkeypatch.setattr(Client, "call", lambda _, op, **__: status if op is nodes.status else "")
-    assert main(["restart", "--home", str(tmp_path / "h")]) == 0
-    said = capsys.readouterr().err
-    assert ("still running release 0.2.0" in said and "kill 7, then: " in said) == bool(release)
+    return main(["restart", "--home", str(home)])
+
+
+@pytest.mark.parametrize("release", ["0.2.0", "99.0.0"])
+def test_restart_fails_if_another_release_still_runs(node, tmp_path, capsys, monkeypatch, release):
+    capsys.readouterr()
+    assert restart_into(release, tmp_path / "h", monkeypatch) != 0
+    said = capsys.readouterr()
+    assert f"still runs release {release}" in said.err
+    assert "kill 7, then: " in said.err
+    assert not said.out
+
+
+def test_service_of_another_installation_is_told_to_install_again(
+    node, tmp_path, capsys, monkeypatch
+):
+    (tmp_path / "akshi-node.service").touch()
+    monkeypatch.setattr(service, "unit_path", lambda _: tmp_path / "akshi-node.service")
+    assert restart_into("0.12.0", tmp_path / "h", monkeypatch) != 0
+    assert capsys.readouterr().err.endswith(" service install\n")
 
 
 def test_restart_works_if_the_old_node_lacks_the_operations_for_its_notes(

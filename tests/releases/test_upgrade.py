@@ -1,12 +1,10 @@
 """Upgrading the files of running nodes, and an old release in a new home."""
 
+import json
 import shutil
 import sqlite3
-import sysconfig
-import venv
 from contextlib import closing
 from importlib import metadata
-from pathlib import Path
 
 import pytest
 
@@ -14,7 +12,8 @@ from akshi_mesh.process.home import Home
 from sync.storage.migrations import FORMAT
 from sync.support import RELEASE
 from tests.releases.exchange import exchange, pair
-from tests.releases.nodes import PREVIOUS, ROOT, Node, installed, python_of
+from tests.releases.installations import installed_node
+from tests.releases.nodes import PREVIOUS, VERSIONS, Node, python_of
 from tests.releases.record import dialling, new_node
 from tests.testnet.pair import reserved_port
 
@@ -24,37 +23,9 @@ OF_0_10 = "57baee13"
 BOB = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
 
 
-class Installation:
-    """A virtual environment whose files an upgrade replaces while a node is running."""
-
-    def __init__(self, folder, release):
-        venv.create(folder, symlinks=True)
-        self.python = folder / "bin/python"
-        self._links = folder / "source", folder / "libraries"
-        (packages,) = folder.glob("lib/*/site-packages")
-        (packages / "akshi.pth").write_text("".join(f"{link}\n" for link in self._links))
-        self._install(installed(release), *installed(release).glob(".venv/lib/*/site-packages"))
-
-    def upgrade(self):
-        self._install(ROOT, Path(sysconfig.get_path("purelib")))
-
-    def _install(self, *folders):
-        for link, folder in zip(self._links, folders, strict=True):
-            link.unlink(missing_ok=True)
-            link.symlink_to(folder)
-
-
 def format_of(home):
     with closing(sqlite3.connect(f"file:{home}/node.db?mode=ro", uri=True)) as database:
         return database.execute("PRAGMA user_version").fetchone()[0]
-
-
-def installed_node(folder, release):
-    """Return a node of `release`, and the installation that it runs from."""
-    installation = Installation(folder.with_name(f"{folder.name}-venv"), release)
-    node = new_node(folder, release)
-    node.python = installation.python
-    return node, installation
 
 
 def test_running_pair_is_upgraded_one_node_at_a_time(tmp_path):
@@ -73,6 +44,7 @@ def test_running_pair_is_upgraded_one_node_at_a_time(tmp_path):
             node.command("status")
             assert format_of(node.home) == old_format, "the old node must still read its database"
             node.command("restart")
+            assert f"running release {RELEASE}" in node.run("doctor").stdout
             assert node.post("status")["version"] == metadata.version("akshi-mesh")
             assert format_of(node.home) == FORMAT
             exchange(node, peer, f"after-{node.home.name}")
@@ -80,6 +52,21 @@ def test_running_pair_is_upgraded_one_node_at_a_time(tmp_path):
             assert [peer["release"] for peer in node.post("peers")] == [RELEASE]
             assert node.post("fsck")["ok"]
             assert len(node.texts("notes")) == 6
+
+
+def test_restart_from_another_environment_fails_and_doctor_names_both_releases(tmp_path):
+    old = new_node(tmp_path / "home", PREVIOUS)
+    new = Node(old.home)
+    with old.running():
+        refused = new.run("restart")
+        assert refused.returncode != 0
+        assert f"still runs release {VERSIONS[PREVIOUS]}" in refused.stderr
+        assert f"kill {old.post('status')['pid']}" in refused.stderr
+        report = json.loads(new.run("doctor", "--json").stdout)
+        (finding,) = (found for found in report["findings"] if found["what"] == "node")
+        assert finding["is_warning"]
+        assert f"running release {VERSIONS[PREVIOUS]}" in finding["why"]
+        assert f"this command is release {RELEASE}" in finding["why"]
 
 
 def test_new_command_stops_an_old_node(tmp_path):

@@ -33,7 +33,7 @@ from akshi_mesh.cli.session import (
 from akshi_mesh.cli.shortened import note_shortened
 from akshi_mesh.commands.node.doctor import apparmor, doctor, microvm
 from akshi_mesh.commands.node.present_status import present_status
-from akshi_mesh.errors import Refused, Unreachable
+from akshi_mesh.errors import CommandFailed, Refused, Unreachable
 from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
 from akshi_mesh.presentation import diagnostics, human
@@ -315,8 +315,6 @@ def restart(
 
     Example: akshi-node restart
     """
-    from importlib import metadata
-
     from akshi_mesh.api.errors import NotFound
     from akshi_mesh.client import Client, NodeBug, NoNode
     from akshi_mesh.commands.node.old_peers import check_old_peers
@@ -360,14 +358,31 @@ def restart(
     with contextlib.suppress(FileNotFoundError):
         for line in session.home.upgrade_notes_path.read_text(encoding="utf-8").splitlines():
             output.note(line)
+    _check_release(session.home, now)
     print_ready(session, now)
-    if now["version"] != metadata.version("akshi-mesh"):
-        output.note(
-            f"the node is still running release {now['version']}, from another installation"
-        )
-        output.hint(
-            f"to switch to this installation: {manual_restart_hint(session.home, now['pid'])}"
-        )
+
+
+def _check_release(home: Home, status: NodeStatus) -> None:
+    """Raise CommandFailed if the restarted node does not run this command's release.
+
+    A node restarts by running its own interpreter again, so it stays in its own environment.
+    """
+    from importlib import metadata
+
+    from akshi_mesh.commands.service import commands as service
+    from akshi_mesh.process.restart import manual_restart_hint
+
+    installed = metadata.version("akshi-mesh")
+    if status["version"] == installed:
+        return
+    why = (
+        f"the node restarted, but still runs release {status['version']} instead of {installed}, "
+        "because it was started from another installation"
+    )
+    switch = manual_restart_hint(home, status["pid"])
+    if service.unit_path(home).exists():  # systemd would start the other installation again
+        switch = "akshi-node service install"
+    raise CommandFailed(why, hint=f"to switch to this installation: {switch}")
 
 
 def _busy(home: Home) -> HomeBusy | None:

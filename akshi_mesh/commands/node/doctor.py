@@ -276,6 +276,9 @@ def _tier_findings(tiers: Sequence[IsolationInfo]) -> Iterator[Finding]:
 
 
 def _running(session: Session, config: Config | None) -> Iterator[Finding]:
+    from importlib import metadata
+
+    from akshi_mesh.api.errors import RESTART
     from akshi_mesh.client import NoNode
     from akshi_mesh.features.node import network_checks
 
@@ -295,7 +298,15 @@ def _running(session: Session, config: Config | None) -> Iterator[Finding]:
     except OperatorError as failure:
         yield failed("node", str(failure), failure.hint)
         return
-    yield passed("node", f"running as process {status['pid']}, {network_checks.listens(status)}")
+    running = (
+        f"running release {status['version']} as process {status['pid']}, "
+        f"{network_checks.listens(status)}"
+    )
+    installed = metadata.version("akshi-mesh")
+    if status["version"] == installed:
+        yield passed("node", running)
+    else:
+        yield warned("node", f"{running}, but this command is release {installed}", RESTART)
     yield from network_checks.address_findings(status, config)
     yield from _inside_node(session)
     if config is not None and config.mesh.brokers:
