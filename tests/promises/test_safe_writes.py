@@ -14,6 +14,7 @@ from tests.forks import running_fleet
 from tests.promises import world
 from tests.releases import record
 from tests.releases.copies_home import LISTEN
+from tests.releases.nodes import PREVIOUS
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -126,7 +127,7 @@ def test_pipe_keys_and_delivery_outlive_an_offline_restart(nodes):
 @pytest.mark.job("night")
 def test_previous_release_confirms_entries_and_serves_our_client(tmp_path):
     new = record.new_node(tmp_path / "new")
-    old = record.new_node(tmp_path / "old", "0d406cc91")
+    old = record.new_node(tmp_path / "old", PREVIOUS)
     new.command("trust", "add", old.did, "--name", "old", "--allow", "journal:notes")
     old.command("trust", "add", new.did, "--allow", "journal:notes")
     with new.running(*LISTEN), old.running(*record.dialling(new)):

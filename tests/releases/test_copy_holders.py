@@ -32,16 +32,18 @@ def test_nodes_of_both_releases_hold_each_others_copies(tmp_path):
             node.command("journal", "append", "diary", f"written on {node.home.name}")
             assert "has the copy" in node.command("backup", "--now")
         (tmp_path / "roof.jpg").write_bytes(b"roof")
-        new.command("records", "update", "orders", "roof", "--file", f"photo={tmp_path}/roof.jpg")
-        (delivery,) = new.post("backups_copy")["deliveries"]
-        assert (delivery["has_copy"], delivery["files_missing"]) == (True, 1)
-        assert "upgrade it" in delivery["why_files_missing"]
+        for node in (old, new):
+            photo = f"photo={tmp_path}/roof.jpg"
+            node.command("records", "update", "orders", "roof", "--file", photo)
+            (delivery,) = node.post("backups_copy")["deliveries"]
+            assert (delivery["has_copy"], delivery["files_missing"]) == (True, 0)
         (answer,) = new.post("backups_held_elsewhere", did=new.did)
         assert (answer["holder"], answer["has_answered"]) == ("old", True)
     for holder, name in ((old, "new"), (new, "old")):
         restored = Node(tmp_path / f"restored-{name}")
         restored.command("restore", paths_of(holder)[0], "--yes", typed=code)
         assert f"written on {name}" in restored.command("journal", "read", "diary")
+        assert [path.read_bytes() for path in restored.home.glob("entry-files/*-*")] == [b"roof"]
 
 
 def test_upgraded_node_continues_its_folder_of_0_8(tmp_path):

@@ -1,4 +1,4 @@
-"""Deployments of a Python agent to and from release 0.11, whose default limits were lower."""
+"""Deployments to a node that was upgraded from 0.11, whose default limits were lower."""
 
 import json
 import sys
@@ -8,7 +8,7 @@ import pytest
 from akshi_mesh.config.edit import ConfigEdit
 from tests.releases import record
 from tests.releases.copies_home import LISTEN
-from tests.releases.nodes import wait_for
+from tests.releases.nodes import PREVIOUS, python_of, wait_for
 
 pytestmark = pytest.mark.slow("long")
 
@@ -40,22 +40,22 @@ def test_upgrade_widens_no_deployed_agent_and_no_rule(tmp_path):
     for node, other, name in ((ann, bob, "bob"), (bob, ann, "ann")):
         record.trust(node, other, name)
         node.command("deploy", "allow", name, "--agent", "*")
-    with ann.running(*LISTEN):
-        with bob.running(*record.dialling(ann)):
-            wait_for(lambda: ann.ask("bob/echo", "ping"))
-            deploy(ann, "before", "1", to="bob")
-        bob.python = sys.executable
-        with bob.running(*record.dialling(ann)):
-            assert limits_of(bob, "before") == OLD_LIMITS
-            deploy(ann, "before", "2", to="bob")
-            deploy(ann, "after", "1", to="bob")
-            assert limits_of(bob, "before") == limits_of(bob, "after") == OLD_LIMITS
+    with ann.running(*LISTEN), bob.running(*record.dialling(ann)):
+        wait_for(lambda: ann.ask("bob/echo", "ping"))
+        deploy(ann, "before", "1", to="bob")
+    ann.python = python_of(PREVIOUS)
+    bob.python = sys.executable
+    with ann.running(*LISTEN), bob.running(*record.dialling(ann)):
+        assert limits_of(bob, "before") == OLD_LIMITS
+        deploy(ann, "before", "2", to="bob")
+        deploy(ann, "after", "1", to="bob")
+        assert limits_of(bob, "before") == limits_of(bob, "after") == OLD_LIMITS
 
-            bob.command("deploy", "deny", "ann")
-            bob.command("deploy", "allow", "ann", "--agent", "*")
-            deploy(ann, "before", "3", to="bob")
-            deploy(ann, "fresh", "1", to="bob")
-            assert limits_of(bob, "before") == OLD_LIMITS
-            assert limits_of(bob, "fresh") == (256, 5 * 10**10)
+        bob.command("deploy", "deny", "ann")
+        bob.command("deploy", "allow", "ann", "--agent", "*")
+        deploy(ann, "before", "3", to="bob")
+        deploy(ann, "fresh", "1", to="bob")
+        assert limits_of(bob, "before") == OLD_LIMITS
+        assert limits_of(bob, "fresh") == (256, 5 * 10**10)
 
-            deploy(bob, "back", "1", to="ann")
+        deploy(bob, "back", "1", to="ann")

@@ -156,20 +156,20 @@ def test_old_operator_lists_and_answers_a_decision(tmp_path):
         lines = old.command("approvals", "list").splitlines()[1:]
         assert all(line.startswith("asks    | ") and line.isprintable() for line in lines)
         row = "".join(line.removeprefix("asks    | ") for line in lines)
-        assert "a decision on the agent's unchecked text: PO-7" in row
+        assert "on its unchecked text “PO-7" in row
         assert "left" in old.command("approvals", "show", request["id"])
         old.command("approvals", "approve", request["id"])
         assert old.did in new.answer(task_id)
         wait_for(lambda: old.post("approvals_show", id=request["id"])["answer_state"] == "counted")
 
 
-def test_old_node_runs_a_task_without_its_peer_capability(tmp_path):
+def test_old_node_applies_the_peer_capability(tmp_path):
     new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", PREVIOUS)
     trust(new, old, "old")
     trust(old, new, "new")
     append = json.dumps([["journal.append", "note", "x"]])
     with new.running("--listen", "127.0.0.1:0"), old.running(*dialling(new)):
         assert new.ask("old/echo", "ping") == "ping"
-        send = ("task", "send", "old/clerk", append, "--scope", "peer:old")
-        assert "may not use journal" in new.command(*send)
-        assert "may not use" not in new.command(*send, "--scope", "journal")
+        send = ("task", "send", "old/clerk", append, "--scope")
+        assert "may not use journal" in new.command(*send, "database")
+        assert "may not use" not in new.command(*send, "peer:old")

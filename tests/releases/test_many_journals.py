@@ -1,13 +1,11 @@
-"""A 129th journal stops no other on a link with release 0.11, or is reported if it does."""
-
-import sys
+"""A 129th journal stops no other on a link with the previous release, or is reported if it does."""
 
 import pytest
 
 from sync.journal.messages import NAMES_MAX
 from tests.releases import record
 from tests.releases.copies_home import LISTEN, dialing
-from tests.releases.nodes import wait_for
+from tests.releases.nodes import PREVIOUS, wait_for
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -15,8 +13,7 @@ NAMES = [*(f"j{number:03}" for number in range(NAMES_MAX - 1)), "zebra"]
 
 
 def test_journal_beyond_the_limit_is_never_dropped_silently(tmp_path):
-    old, new = (record.new_node(tmp_path / name, "0d406cc91") for name in ("old", "new"))
-    new.python = sys.executable
+    old, new = record.new_node(tmp_path / "old", PREVIOUS), record.new_node(tmp_path / "new")
     with (new.home / "runtime.toml").open("a") as config:  # so that a wildcard covers it
         config.write('\n[[journals]]\nname = "a"\nscope = "mesh"\n')
     allowed = [word for name in NAMES for word in ("--allow", f"journal:{name}")]
@@ -30,7 +27,3 @@ def test_journal_beyond_the_limit_is_never_dropped_silently(tmp_path):
         new.command("journal", "append", "zebra", "stripes")
         wait_for(lambda: "stripes" in old.run("journal", "read", "zebra").stdout)
         assert "'a' does not sync with old" in new.command("peers")
-
-        old.command("journal", "share", "a", "--with", "new")  # release 0.11 now drops `zebra`
-        wait_for(lambda: "'a' and 1 more do not sync with old" in new.command("peers"))
-        assert "up to date" not in new.command("peers")

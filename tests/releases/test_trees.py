@@ -1,48 +1,64 @@
-"""A depot on the previous release keeps syncing with a tree, and joins it after its upgrade."""
+"""A tree spans this release and the previous one, and an equal of 0.11 joins it once upgraded."""
 
+import sys
 from contextlib import ExitStack
 
 import pytest
 
 from tests.releases import record
-from tests.releases.copies_home import LISTEN, append
+from tests.releases.copies_home import LISTEN, append, dialing
 from tests.releases.nodes import PREVIOUS, wait_for
 
 pytestmark = pytest.mark.slow("processes")
+
+OF_0_11 = "0d406cc91"
+OF_0_12 = "d35eab6d8"
+REMOVE_LAPTOP = ("trust", "remove", "laptop", "--undo-after=1d", "--yes")
 
 
 def wait_for_entries(node, *texts):
     wait_for(lambda: sorted(node.texts("stock")) == sorted(texts))
 
 
-def test_old_depot_keeps_syncing_with_a_reported_gap_until_it_is_converted(tmp_path):
-    hq, laptop = (record.new_node(tmp_path / name) for name in ("hq", "laptop"))
-    old = record.new_node(tmp_path / "old", PREVIOUS)
+def start_tree(stack, hq, laptop, depot):
+    """Run the nodes, and return once an entry of `laptop` has reached `depot` through `hq`."""
+    for node in (hq, laptop, depot):
+        stack.enter_context(node.running(*LISTEN))
+    for node in (laptop, depot):
+        line = hq.command("invite", "--name", node.home.name, "--allow", "journal:stock")
+        node.command("join", "--name", "hq", "--all-writers", typed=line)
+    append(laptop, "stock", "stolen")
+    wait_for_entries(depot, "stolen")
+
+
+@pytest.mark.parametrize(("above", "below"), [(None, PREVIOUS), (PREVIOUS, None)])
+def test_removal_applies_on_a_depot_of_the_other_release(above, below, tmp_path):
+    hq, laptop = (record.new_node(tmp_path / name, above) for name in ("hq", "laptop"))
+    depot = record.new_node(tmp_path / "depot", below)
     with ExitStack() as stack:
-        before_upgrade = stack.enter_context(ExitStack())
-        before_upgrade.enter_context(old.running(*LISTEN))
-        for node in (hq, laptop):
-            stack.enter_context(node.running(*LISTEN))
-        for node in (laptop, old):
-            line = hq.command("invite", "--name", node.home.name, "--allow", "journal:stock")
-            node.command("join", "--name", "hq", "--all-writers", typed=line)
-        append(laptop, "stock", "stolen")
-        wait_for_entries(old, "stolen")
+        start_tree(stack, hq, laptop, depot)
+        assert "upgrade" not in hq.run(*REMOVE_LAPTOP).stderr
+        for node in (hq, depot):
+            append(node, "stock", node.home.name)
+        for node in (hq, depot):
+            wait_for_entries(node, "hq", "depot")
+        wait_for(lambda: "up to date" in depot.command("peers"))
 
-        removed = hq.run("trust", "remove", "laptop", "--undo-after=1d", "--yes")
-        assert "old runs a release that ignores" in removed.stderr
+
+@pytest.mark.job("releases_extended")
+def test_rulings_that_release_0_11_stored_apply_once_its_link_is_converted(tmp_path):
+    hq, laptop = (record.new_node(tmp_path / name, OF_0_12) for name in ("hq", "laptop"))
+    depot = record.new_node(tmp_path / "depot", OF_0_11)
+    with ExitStack() as stack:
+        start_tree(stack, hq, laptop, depot)
+        hq.command(*REMOVE_LAPTOP)
         append(hq, "stock", "from hq")
-        append(old, "stock", "from old")
-        wait_for_entries(hq, "from hq", "from old")
-        wait_for_entries(old, "from hq", "from old", "stolen")
-        wait_for(lambda: "ignores removals" in hq.command("peers"))
-        wait_for(lambda: "synced with gaps" in old.command("peers"))
+        wait_for_entries(depot, "from hq", "stolen")
 
-        before_upgrade.close()
-        upgraded = type(old)(old.home)
-        stack.enter_context(upgraded.running(*LISTEN))
-        assert "upstream:" not in upgraded.command("trust", "list")
-        wait_for(lambda: "to remove: " in upgraded.run("journal", "accept", "stock").stderr)
-        wait_for_entries(upgraded, "from hq", "from old", "stolen")
-        upgraded.command("journal", "accept", "stock", "--yes")
-        wait_for_entries(upgraded, "from hq", "from old")
+    hq.python = depot.python = sys.executable
+    with hq.running(*LISTEN), depot.running(*dialing(hq)):
+        assert "upstream:" not in depot.command("trust", "list")
+        wait_for(lambda: "to remove: " in depot.run("journal", "accept", "stock").stderr)
+        wait_for_entries(depot, "from hq", "stolen")
+        depot.command("journal", "accept", "stock", "--yes")
+        wait_for_entries(depot, "from hq")

@@ -50,6 +50,7 @@ def test_upgraded_node_fetches_the_files_of_its_entries():
         ada = world.node(parent, "ada")
         old = Node(parent / "old", python_of("0007e003"))
         old.command("init")
+        current = ada.process.command
         ada.process.command = (str(python_of("0d406cc91")), "-P", "-m", "akshi_mesh")
         with world.running(ada):
             entry = attach(ada, "notes", b"roof")
@@ -58,6 +59,10 @@ def test_upgraded_node_fetches_the_files_of_its_entries():
                 ada.must("trust", "add", old.post("status")["did"], *allow)
                 old.command("trust", "add", ada.did, "--address", ada.address, *allow)
                 wait_for(lambda: "sha256" in old.run("journal", "read", "notes").stdout)
+            address = ada.address
+            ada.process.stop()
+            ada.process.command = current
+            ada.start(listen=address)
             with Node(old.home).running("--listen", "127.0.0.1:0"), connect(home=old.home) as new:
                 wait_for(lambda: list(old.home.glob("entry-files/*-*")))
                 with new.open(entry) as file:
