@@ -167,6 +167,10 @@ class OutboxFull(SubmitRefused):
     """Too many tasks are queued for the peer. The caller may retry later."""
 
 
+class ResultGone(SubmitRefused):
+    """An earlier task had this message ID, and has been deleted with its result."""
+
+
 class PeerTooOld(SubmitRefused):
     """The peer's release does not support this request, so nothing was stored or sent."""
 

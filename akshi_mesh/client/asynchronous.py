@@ -104,6 +104,8 @@ class AsyncClient(AsyncJournalMixin):
             agent: The target, such as ``self/reader``, or ``bob/reader`` on another node.
             text: The message to send.
             message_id: An idempotency key. The same id and text return the same task's result.
+                Once that task is deleted, a repeat raises `Denied` for a year, up to a million ids
+                for each caller.
             wait_s: How long to wait for the result, even if the node is unreachable.
             context_id: Tasks that you send with the same id form a conversation.
             metadata: Extra data that the agent receives with the text.

@@ -24,6 +24,7 @@ from akshi_mesh.features.task.operations import TaskInfo, TaskState, Turn
 from akshi_mesh.gateways.transcript import ChatMessage, Transcript, digest_of
 from akshi_mesh.presentation.image_guard import unguarded
 from sandbox.pacing.rate import settle
+from sync.tasks.auto_ids import AUTO_MARK
 
 CONVERSATIONS_MAX: Final = 100  # recent conversations searched, per client and agent
 QUESTION_PAGES_MAX: Final = 10  # pages of 50 waiting tasks; older questions are not found
@@ -38,7 +39,7 @@ def message_id_of(transcript: Transcript) -> str:
     The hashes let a later request be matched to the same conversation.
     """
     messages = transcript.earlier + transcript.new
-    return f"{digest_of(messages)}-{''.join(_marks(messages))}-{secrets.token_hex(8)}"
+    return f"{digest_of(messages)}-{''.join(_marks(messages))}-{secrets.token_hex(8)}{AUTO_MARK}"
 
 
 async def continued(

@@ -521,8 +521,10 @@ def _stopped_agents(_database: Database) -> None:
     """
 
 
-def _release_0_13(_database: Database) -> None:
+def _release_0_13(database: Database) -> None:
     """Format 38: the tables of release 0.13."""
+    # Any message ID that an earlier release stored may be one that a caller chose.
+    _add_columns(database, "tasks_sent", "has_auto_id INTEGER NOT NULL DEFAULT 0")
 
 
 def _mark_agents(database: Database, kind: str) -> None:

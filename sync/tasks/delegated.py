@@ -38,6 +38,11 @@ def is_delegated_elsewhere(context_id: str) -> bool:
     return context is not None and is_delegated_name(context.name)
 
 
+def is_from_client(chain: Sequence[str]) -> bool:
+    """Return whether an API client sent a task itself, rather than through an agent."""
+    return bool(chain) and _CLIENT in chain[-1]
+
+
 def is_for_owner(context_id: str | None, chain: Sequence[str]) -> bool:
     """Return whether an agent sent a task in a conversation that belongs to its node's owner."""
     is_from_agent = bool(chain) and not any(_CLIENT in hop for hop in chain)

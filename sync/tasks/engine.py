@@ -118,6 +118,7 @@ class TaskEngine:
         self.receiver = TaskReceiver(
             *(store, policy, outbox, clock, limits),
             me=author.public_key,
+            mac=author.mac,
             cancel_made_by=self._sender.cancel_made_by,
         )
         self.placing = self._sender.placing

@@ -307,6 +307,9 @@ class TaskLimits:
     # Retention of finished tasks, which `task get` can show until they are deleted.
     finished_kept_ms: int = 7 * DAY_MS
     finished_rows_max: int = 100_000  # beyond this, the oldest are deleted early
+    # On both sides: the message IDs that callers chose, which outlive their tasks.
+    used_ids_kept_ms: int = 366 * DAY_MS
+    used_ids_max: int = 1_000_000  # per caller; beyond this, its oldest are forgotten early
     # At the receiver.
     # Unfinished tasks per agent; then the reply is "busy". A peer may hold only as many slots as
     # remain free, so at most half. This node's owner gets an extra eighth.

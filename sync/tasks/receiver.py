@@ -17,7 +17,15 @@ from sync.clock import Moment
 from sync.errors import MalformedTask
 from sync.hook import Hook
 from sync.tasks import messages
-from sync.tasks.dialogue import in_context, is_attended, required_builtin, without_node_metadata
+from sync.tasks.auto_ids import is_chosen
+from sync.tasks.delegated import is_from_client
+from sync.tasks.dialogue import (
+    in_context,
+    is_attended,
+    node_metadata,
+    required_builtin,
+    without_node_metadata,
+)
 from sync.tasks.events import (
     SHARE_OF_AGENTS,
     CancelAttempt,
@@ -50,10 +58,15 @@ from sync.tasks.questions import Asking
 from sync.tasks.rows import Outgoing, Queue, ReceivedTask, write_provenance
 from sync.tasks.states import TaskState
 from sync.tasks.store import TaskStore
+from sync.tasks.used_ids import UsedIds
 
 RESULT_BYTES_MAX = BODY_BYTES_MAX - 2_048  # leaves space for ids, state and time of the A2A Task
 WHY_CHARACTERS_MAX = 2_000  # longer failure reasons are truncated
 NO_REPLY = "the task expired before its question got a reply"
+_GONE = Failed(
+    "unknown",
+    "the message id was already used by a task whose result is no longer stored, so nothing ran",
+)
 _PURGE_ROWS = 500  # rows deleted in one transaction
 _FREED_ROWS = 64  # rows cleared in one transaction: up to 4 MB
 
@@ -78,6 +91,7 @@ class TaskReceiver:
         limits: TaskLimits,
         *,
         me: bytes,
+        mac: Callable[[bytes], bytes],
         cancel_made_by: Callable[[bytes, Moment], list[Effect]],
     ) -> None:
         # Hooks for pools. `why_not_free` returns why an agent declines a peer's reassignable task,
@@ -95,6 +109,7 @@ class TaskReceiver:
         self.devices = OwnDevices(store.conversations, me=me)
         self.asking = Asking(store, outbox, limits, policy, self.devices)
         self.previews = OutgoingPreviews(outbox)
+        self._used_ids = UsedIds(store.database, mac, limits, "received")
         # Results up to this size are never dropped, since even the maximum number fits the quota.
         self._short_bytes = limits.kept_bytes_max // limits.received_rows_max
         self._ready_agents: set[str] = set()
@@ -172,6 +187,12 @@ class TaskReceiver:
         same = self._store.received.by_message_id(envelope.author, agent, offer.body.message_id)
         if same is not None:
             return self._answer_same_message(same, offer, now)
+        # The sending side of this node remembers the IDs of its own tasks.
+        keeps_id = envelope.author != self._me and offer.is_id_chosen
+        named = (offer.body.message_id, agent, envelope.author)
+        if keeps_id and self._used_ids.has(*named):
+            result = messages.result_task(offer.task_id.hex(), offer.context_id, _GONE, now.wall_ms)
+            return self._answer_without_running(offer, result, _GONE.why, now)
         row = offer.row(now)
         reason = self._why_not_allowed(row)
         if reason is None and offer.body.placement is not None and offer.body.placement.may_move:
@@ -184,6 +205,8 @@ class TaskReceiver:
             self._acknowledge(envelope, Disposition.BUSY, "its queue is full", now)
             return []
         self._add(row, envelope, now)
+        if keeps_id:
+            self._used_ids.add(*named, caller=self._sponsor(row.peer), used_ms=now.wall_ms)
         self.devices.keep_opening(row, now)
         receipts = self._outbox.receipts
         receipts.note(row.peer, envelope.id, Disposition.ACCEPTED, now.mono_s, task_id=row.id)
@@ -548,10 +571,15 @@ class TaskReceiver:
             return []
         # The work is done already: send its result for this envelope as well, instead of running it
         # twice.
+        result = messages.readdressed(_repeatable(same, now), offer.task_id.hex())
+        return self._answer_without_running(offer, result, same.reason, now)
+
+    def _answer_without_running(
+        self, offer: _Offer, result: str, reason: str, now: Moment
+    ) -> list[Effect]:
         task = offer.row(now, copy=True)
-        result = messages.readdressed(_repeatable(same, now), task.id.hex())
         self._add(task, offer.envelope, now)
-        effects = self._store_result(task, result, same.reason, now)
+        effects = self._store_result(task, result, reason, now)
         self._acknowledge(offer.envelope, Disposition.DONE, "", now)
         return effects
 
@@ -838,6 +866,16 @@ class _Offer:
         body_hash = body.hash(envelope.body)
         task_id = body.pool_task_id(envelope.author) or envelope.id
         return cls(envelope, task_id, body, body_hash, message.context_id, message.title)
+
+    @property
+    def is_id_chosen(self) -> bool:
+        """Whether a user or an API client chose the message ID. An agent cannot."""
+        if not self.body.chain:
+            return is_chosen(self.body.message_id)
+        if not is_from_client(self.body.chain):
+            return False
+        own_id = node_metadata(self.body.message, "messageId").get("messageId")
+        return is_chosen(own_id if isinstance(own_id, str) else self.body.message_id)
 
     def row(self, now: Moment, *, copy: bool = False) -> ReceivedTask:
         """Build the database row for this received task.

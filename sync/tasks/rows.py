@@ -167,6 +167,18 @@ class Outgoing(NamedTuple):
     kept: bool = False  # acknowledged; sent again only if the peer starts a new epoch
 
 
+class PurgedTask(NamedTuple):
+    """What is left of a sent task after its deletion. `node` is None for a pool task."""
+
+    number: int
+    is_id_chosen: bool
+    message_id: str
+    agent: str
+    node: bytes | None
+    client: str
+    ended_ms: int
+
+
 class PeerTotals(NamedTuple):
     """Per-peer task counters. After a commit, sent = acknowledged + expired + refused + queued."""
 

@@ -23,6 +23,7 @@ from sync.tasks import (
     running,
     steps,
     unsent,
+    used_ids,
 )
 
 SCHEMA = (
@@ -55,7 +56,8 @@ SCHEMA = (
         progress_count INTEGER NOT NULL DEFAULT 0,
         client TEXT,
         pool BLOB,
-        is_owners INTEGER NOT NULL DEFAULT 0
+        is_owners INTEGER NOT NULL DEFAULT 0,
+        has_auto_id INTEGER NOT NULL DEFAULT 0
     ) STRICT
     """,
     "CREATE INDEX IF NOT EXISTS tasks_sent_of_owner ON tasks_sent (is_owners) WHERE is_owners = 1",
@@ -187,4 +189,5 @@ SCHEMA = (
     *steps.SCHEMA,
     *marks.SCHEMA,
     *unsent.SCHEMA,
+    *used_ids.SCHEMA,
 )

@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 from identity.envelope import Author, Envelope, Kind
 from identity.trust import Scope
 from sync.clock import DAY_MS, ClockStep, Moment
-from sync.errors import MalformedTask, OutboxFull, SubmitRefused, UnknownTask
+from sync.errors import MalformedTask, OutboxFull, ResultGone, SubmitRefused, UnknownTask
 from sync.tasks import dialogue, messages
+from sync.tasks.auto_ids import AUTO_MARK, is_chosen
 from sync.tasks.conversations import sent_conversation
 from sync.tasks.delegated import is_for_owner
 from sync.tasks.events import SHARE_OF_AGENTS, Changed, Effect, TaskLimits
@@ -55,6 +56,7 @@ from sync.tasks.states import (
 )
 from sync.tasks.steps import steps_in
 from sync.tasks.store import TaskStore
+from sync.tasks.used_ids import UsedIds
 
 SHORT_LIFE_MS = 7 * DAY_MS  # the lifetime of a lasting task, once it is delivered
 _SWEEP_ROWS = 500  # rows handled in one transaction
@@ -165,6 +167,7 @@ class TaskSender:
         self.replying = Replying(store, store.questions, outbox, limits)
         self.placing = Placing(store, outbox)
         self.previews = IncomingPreviews()
+        self._used_ids = UsedIds(store.database, author.mac, limits, "sent")
         self._offered_at = math.inf  # the commit count when acknowledged tasks were requeued
 
     def load(self) -> None:
@@ -185,7 +188,7 @@ class TaskSender:
     ) -> tuple[bytes, list[Effect]]:
         """Queue a task, and send it now if the peer is connected. Return its ID and the effects."""
         origin = order.origin
-        message_id = order.sent_message_id or self._author.nonce().hex()
+        message_id = order.sent_message_id or self._author.nonce().hex() + AUTO_MARK
         self._require_own_conversation(order)
         require_movable(order)
         if origin is not None:
@@ -243,7 +246,8 @@ class TaskSender:
         return task_id, effects
 
     def _add(self, order: NewTask, task: SentTask, body: bytes, now: Moment) -> None:
-        self._store.sent.add(task, is_owners=order.is_owners)
+        has_auto_id = not is_chosen(order.message_id)
+        self._store.sent.add(task, is_owners=order.is_owners, has_auto_id=has_auto_id)
         self._store.count(order.peer, sent=1, queued=1, queued_bytes=task.size_bytes)
         self._keep_opening(order, task.id, body, now)
 
@@ -254,7 +258,8 @@ class TaskSender:
 
         Raises SubmitRefused if a different task to the same agent already used `message_id`. If
         either task is addressed to a pool of nodes, agents with the same name on any node count as
-        the same agent. The content is not compared if `order.given_id` is set.
+        the same agent. The content is not compared if `order.given_id` is set. Raises ResultGone if
+        the earlier task has been deleted.
         """
         hint = "use a unique id for each new message"
         for same in self._store.sent.by_message_id(message_id):
@@ -274,6 +279,13 @@ class TaskSender:
                 )
                 raise SubmitRefused(why, hint=hint)
             return same.id
+        node = None if tag_of(order.peer) else order.peer
+        if is_chosen(order.message_id) and self._used_ids.has(message_id, order.agent, node):
+            raise ResultGone(
+                f"the message id {order.given_id or order.message_id!r} was already used by a task "
+                "whose result is no longer stored, so nothing was sent",
+                hint=hint,
+            )
         return None
 
     def _require_own_conversation(self, order: NewTask) -> None:
@@ -539,10 +551,17 @@ class TaskSender:
         return effects
 
     def purge(self, now: Moment) -> bool:
-        """Delete some old ended tasks, and return True if there may be more."""
-        before_ms = self._clock.settled_ms(now) - self._limits.finished_kept_ms
-        keep = self._limits.finished_rows_max
-        return self._store.sent.purge(before_ms, keep, _SWEEP_ROWS) == _SWEEP_ROWS
+        """Delete some old ended tasks and message IDs, and return True if there may be more."""
+        now_ms = self._clock.settled_ms(now)
+        before_ms = now_ms - self._limits.finished_kept_ms
+        purged = self._store.sent.purge(before_ms, self._limits.finished_rows_max, _SWEEP_ROWS)
+        for task in purged:
+            if task.is_id_chosen:
+                caller = task.client.encode()
+                self._used_ids.add(
+                    task.message_id, task.agent, task.node, caller=caller, used_ms=task.ended_ms
+                )
+        return self._used_ids.purge(now_ms) or len(purged) == _SWEEP_ROWS
 
     def _sealed_expiry_ms(self, task: SentTask) -> int:
         """Return the expiry in an unfinished task's signed message, which the peer enforces."""

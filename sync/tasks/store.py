@@ -28,6 +28,7 @@ from sync.tasks.rows import (
     SENT_COLUMNS,
     Outgoing,
     PeerTotals,
+    PurgedTask,
     Queue,
     ReceivedTask,
     RecordRows,
@@ -248,11 +249,12 @@ class SentTable:
         sql = f"SELECT {SENT.columns} FROM tasks_sent WHERE {condition}"
         return list(map(SENT.read, self._db.rows(sql, params)))
 
-    def add(self, task: SentTask, *, is_owners: bool = False) -> None:
+    def add(self, task: SentTask, *, is_owners: bool = False, has_auto_id: bool = False) -> None:
         """Store a task. `is_owners` marks one that the owner sent, outside a batch."""
-        values = f"({LAST_NUMBER}) + 1, ?, {SENT.marks}"
-        sql = f"INSERT INTO tasks_sent (number, is_owners, {SENT.columns}) VALUES ({values})"
-        self._db.execute(sql, (is_owners, *task))
+        values = f"({LAST_NUMBER}) + 1, ?, ?, {SENT.marks}"
+        columns = f"number, is_owners, has_auto_id, {SENT.columns}"
+        sql = f"INSERT INTO tasks_sent ({columns}) VALUES ({values})"
+        self._db.execute(sql, (is_owners, has_auto_id, *task))
         self._new.add(task.id, task)
 
     def get(self, task_id: bytes) -> SentTask | None:
@@ -459,15 +461,15 @@ class SentTable:
             (ERASED, task_id),
         )
 
-    def purge(self, before_ms: int, keep: int, limit: int) -> int:
-        """Delete up to `limit` finished tasks, and return how many were deleted.
+    def purge(self, before_ms: int, keep: int, limit: int) -> list[PurgedTask]:
+        """Delete up to `limit` finished tasks, and return them, oldest first.
 
         A task is deleted if it ended before `before_ms` or is not among the `keep` newest. The
         owner's tasks are counted only against each other. Subtasks of an unfinished task are kept,
         because replaying their parent would send them again.
         """
         self._new.clear()
-        self._db.execute(
+        rows = self._db.rows(
             """
             DELETE FROM tasks_sent WHERE number IN (
                 SELECT number FROM tasks_sent
@@ -479,10 +481,12 @@ class SentTable:
                     SELECT 1 FROM tasks_received AS maker
                     WHERE maker.id = tasks_sent.origin_task AND maker.finished_ms IS NULL))
                 ORDER BY number LIMIT ?3)
+            RETURNING number, is_named AND origin_task IS NULL AND NOT has_auto_id, message_id,
+                agent, iif(pool IS NULL, peer, NULL), coalesce(client, ''), ended_ms
             """,
             (before_ms, keep, limit),
         )
-        return self._db.changes()
+        return sorted(map(PurgedTask._make, rows))
 
 
 class ReceivedTable:

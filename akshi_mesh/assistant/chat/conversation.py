@@ -39,6 +39,7 @@ from akshi_mesh.presentation.diff import is_patch, read_diff
 from akshi_mesh.presentation.git_turns import is_git_request, shown_turns
 from akshi_mesh.presentation.questions import reply_command
 from identity.blobs import kind_of
+from sync.tasks.auto_ids import auto_id
 
 if TYPE_CHECKING:
     from akshi_mesh.assistant.chat.keyboard import Keyboard
@@ -228,7 +229,7 @@ class TerminalChat:
     def _begin(self, parts: list[dict[str, Any]]) -> ChatTurn:
         self._name = name = self._name or secrets.token_hex(6)
         session = self._session
-        message_id = secrets.token_hex(16)
+        message_id = auto_id()
 
         def send() -> ChatTurn:
             task = session.call(

@@ -58,7 +58,7 @@ MessageId = Annotated[
     Option(
         "--id",
         metavar="ID",
-        help="Your own id for the task. Repeating it does not create a second task.",
+        help="Your own id for the task. A repeat never runs within a year and a million ids.",
     ),
 ]
 Wait = Annotated[bool, Option("--wait/--no-wait", help="Wait for the answer and print it.")]

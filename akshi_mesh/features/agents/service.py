@@ -62,6 +62,7 @@ from sandbox.rules.names import NAME_PATTERN
 from sandbox.runtimes.python.source import shared_digest
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
 from sync.storage.database import Database
+from sync.tasks.auto_ids import AUTO_MARK
 from sync.tasks.conversations import ConversationTable
 
 if TYPE_CHECKING:  # commands that only read files need no supervisor
@@ -618,7 +619,7 @@ class AgentService(StoppedAgents):
             image.close()
             raise
         self.supervisor.agent(name).tasks.draft.replace(image)
-        return draft_message_id(cid, os.urandom(8).hex())
+        return draft_message_id(cid, os.urandom(8).hex() + AUTO_MARK)
 
     def of_file(self) -> tuple[AgentSpec, ...]:
         """Return the active settings of all agents, except temporary ones from `agents dev`."""

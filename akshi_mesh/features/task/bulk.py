@@ -26,7 +26,7 @@ from akshi_mesh.process.machine_clock import now
 from akshi_mesh.router import TURN_S
 from sandbox.pacing.signal import Signal
 from sync.clock import Moment
-from sync.errors import OutboxFull, UnknownTask
+from sync.errors import OutboxFull, ResultGone, UnknownTask
 from sync.tasks.dialogue import compact
 from sync.tasks.lists import SentStage, stages_of
 from sync.tasks.marks import current_mark, has_all_since
@@ -114,6 +114,8 @@ class BulkTasks:
         stored = self.submit(new_task, now(), prefetch=prefetch)
         if isinstance(stored, bytes):
             return Submission(status="stored", id=stored.hex(), why="", hint="")
+        if isinstance(stored, ResultGone):
+            return Submission(status="unknown", id="", why=str(stored), hint="")
         return Submission(
             status="full" if isinstance(stored, OutboxFull) else "refused",
             id="",

@@ -443,7 +443,8 @@ async def send(
     which is left out if there is already a text part.
 
     `message_id` makes the call idempotent: repeating a message returns the same task, and reusing
-    the id for a different message is an error. By default the id is random.
+    the id for a different message is an error. Once that task is deleted, a repeat is refused for
+    a year, up to a million ids for each caller. By default the id is random.
 
     The task expires after `expires_s`, by default 24 hours. With `is_lasting`, the default is 7
     days, provided that the task is delivered within 24 hours. On a node with a broker, the default
@@ -498,7 +499,7 @@ async def send_many(
 ) -> SentTasks:
     """Store up to 2,000 tasks for one target, as `send` does, and report on each in order.
 
-    The node forgets old message IDs. To repeat a message safely, set its `since` to a `mark` that
+    A restore loses message IDs. To repeat a message safely, set its `since` to a `mark` that
     you received before you first sent it. The node then returns the task with that message ID. If
     it has none, it stores the task, or answers "unknown" if it may have lost the first one.
     With `only_known`, it stores nothing.

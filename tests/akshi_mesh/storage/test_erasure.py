@@ -60,6 +60,7 @@ WITHOUT_TEXT = """
     spend_reservations spend_switch sqlite_sequence stamps store_labels store_tables task_codes
     tasks_clock tasks_homes tasks_parked_keys tasks_peers tasks_posted tasks_restores tasks_running
     tasks_mark tasks_sponsored tasks_turn tasks_unsent task_calls_in_doubt unshown_confirmations
+    tasks_used_ids
     task_lasting_calls acknowledged_differences own_writers_only peer_differences peer_marks
     permits informants discarded_by_peers discarded_entries kept_records
     accepted_read_only arrival_gaps arrival_marks journal_returns tree_claims tree_clock

@@ -152,10 +152,14 @@ def test_oldest_acknowledged_results_are_evicted_without_blocking_tasks() -> Non
 
 
 def test_evicted_result_is_reported_as_failure_rather_than_empty() -> None:
-    ann, bob = pair(TaskLimits(kept_bytes_max=2_000, finished_rows_max=0))
+    ann, bob = pair(TaskLimits(kept_bytes_max=2_000))
+    backup = ann.db.image()
     linked(ann, bob)
     answered(ann, bob, "x" * 3_000, message_id="m")
     pass_time(700, ann, bob)
+    ann.db.restore(backup)
+    ann.restart()
+    linked(ann, bob)
     again = ann.submit(bob, message_id="m")
     deliver(ann, bob)
     assert len(bob.begun) == 1

@@ -39,6 +39,7 @@ from akshi_mesh.presentation.delegated import checkout_commands
 from akshi_mesh.presentation.diff import Diff, is_patch
 from akshi_mesh.presentation.git_turns import is_git_request, shown_turns
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, blob_at, fits_inline, kind_of
+from sync.tasks.auto_ids import AUTO_MARK
 
 PAGE: Final = 30  # conversations per page
 APPROVALS_MAX: Final = 8  # approval requests displayed at a time
@@ -335,7 +336,7 @@ async def send(view: View) -> Response:
             raise BadRequest("this message is too long; send it as a file")
         parts.insert(0, {"text": text})
     name = form.get("c") or secrets.token_hex(6)
-    message_id = form.get("id") or None
+    message_id = form["id"] + AUTO_MARK if form.get("id") else None
     if question := form.get("question"):
         await view.call(
             operations.reply,
