@@ -250,7 +250,7 @@ def update(
             apply=apply or None,
             replace=replace,
             idempotency_key=key,
-            **user,
+            by=user,
         )
 
     def send(files: dict[str, FileSource] | None = None) -> WriteInfo:
@@ -315,7 +315,7 @@ def delete(
         record_id,
         version=version,
         idempotency_key=idempotency_key,
-        **parse_by(by),
+        by=parse_by(by),
     )
     _print_write(session, write, "deleted")
 

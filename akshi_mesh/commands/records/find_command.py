@@ -102,11 +102,10 @@ def _print_totals(
 ) -> bool:
     """Print a count, a sum or both, and return whether any record matches."""
     results: dict[str, Mapping[str, Any]] = {}
-    options: dict[str, Any] = {"by": by} if by else {}  # an older node does not know `by`
     if is_counted:
-        results["count"] = session.call(operations.count, journal, triples, **options)
+        results["count"] = session.call(operations.count, journal, triples, by=by)
     if summed is not None:
-        results["sum"] = session.call(operations.sum_, journal, summed, triples, **options)
+        results["sum"] = session.call(operations.sum_, journal, summed, triples, by=by)
     if by:
         return _print_groups(session, by, results)
     totals = {name: result[name] for name, result in results.items()}

@@ -30,15 +30,15 @@ def check_utf8(word: str) -> None:
         raise UsageError(why, hint="set your terminal's encoding to UTF-8")
 
 
-def parse_by(by: str | None) -> Json:
-    """Return the API's argument for --by. Without a name there is none, as an older node needs."""
+def parse_by(by: str | None) -> str | None:
+    """Return the checked value of --by."""
     if by is None:
-        return {}
+        return None
     from sync.errors import JournalError
     from sync.records.changes import check_by
 
     try:
-        return {"by": check_by(by)}
+        return check_by(by)
     except JournalError as failure:
         raise UsageError(str(failure)) from None
 

@@ -138,7 +138,7 @@ def update_many(
         skip_deleted=skip_deleted,
         stock_takes=stock_takes or (),
         force=force,
-        by=parse_by(by).get("by"),
+        by=parse_by(by),
         idempotency_key=idempotency_key,
     )
     _import(session, journal, options)
