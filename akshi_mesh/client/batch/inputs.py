@@ -19,6 +19,7 @@ from akshi_mesh.client.batch.tables import (
     has_name,
     header_by_name,
     header_by_shape,
+    repeats_header,
 )
 from akshi_mesh.errors import UsageError
 from identity.blobs import BLOB_BYTES_MAX
@@ -221,7 +222,7 @@ class InputFile:
             if not table.delimiter:
                 row.cells.extend([""] * (len(names) - len(row.cells)))
                 check_cells(self.name, names, row)
-            if len(names) == 1 or row.cells[: len(names)] != names:
+            if not repeats_header(row.cells, names):
                 _check_row(names, row.cells)
                 yield row
             elif not has_repeated:

@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from akshi_mesh.client.batch.tables import RECALCULATE_HINT, TableRow
+from akshi_mesh.client.batch.tables import RECALCULATE_HINT, TableRow, decimal_comma_in
 from akshi_mesh.errors import UsageError
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
@@ -44,11 +44,15 @@ def row_parts(
     """Yield the line and the part of each row, after reading all. Each row has every cell."""
     # pandas and R leave the first column without a name.
     columns = {at: Conventions(delimiter) for at, name in enumerate(names) if name or not at}
+    comma_cell = ""
     with tempfile.TemporaryFile() as spool:
         for row in rows:
+            comma_cell = comma_cell or decimal_comma_in(row.cells)
             for at, column in columns.items():
                 _observe(column, row, at)
             spool.write(f"{json.dumps([*row[:3], dict(row.details)])}\n".encode())
+        for column in columns.values():
+            column.comma_elsewhere = comma_cell
         spool.seek(0)
         for line in spool:
             row = TableRow(*json.loads(line))
@@ -93,7 +97,8 @@ def _reading(column: Conventions, text: str) -> Iterator[str | list[str] | None]
     if currency and column.has_several_currencies:
         yield None
     elif len(set(amounts.values())) > 1 and not column.examples:
-        yield list(amounts.values())
+        whole = min(amounts.values(), key=len)  # alone, it leaves the cell to a field of integers
+        yield [whole] if column.comma_elsewhere else list(amounts.values())
     elif currency or len(set(amounts.values())) > 1:
         yield column.amount(text, amounts)
     elif len(days := date_readings(text)[0]) > 1 and len(possible := column.days(days)) == 1:

@@ -1,15 +1,15 @@
 """The rows of a CSV file or a sheet, and which of them is the header."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
-    from akshi_schema.cell_readings import is_value
+    from akshi_schema.cell_readings import amount_readings, is_value
     from akshi_schema.convert import folded
 else:
-    from sandbox.sdk.python.akshi_schema.cell_readings import is_value
+    from sandbox.sdk.python.akshi_schema.cell_readings import amount_readings, is_value
     from sandbox.sdk.python.akshi_schema.convert import folded
 
 SAMPLE_LINES: Final = 50  # for detecting the delimiter and the header
@@ -38,6 +38,25 @@ class TableSource:
 def has_name(cells: Sequence[str], names: Sequence[str]) -> bool:
     """Return whether a row has one of `names`, in any spelling."""
     return not {folded(cell) for cell in cells if cell.strip()}.isdisjoint(map(folded, names))
+
+
+def repeats_header(cells: Sequence[str], names: Sequence[str]) -> bool:
+    """Return whether a row is the header again. `names` are stripped, and the last is not empty.
+
+    In a single column, such a row may be a value.
+    """
+    if len(names) < 2 or len(cells) < len(names):
+        return False
+    return all(cell.strip() == name for cell, name in zip(cells, names, strict=False))
+
+
+def decimal_comma_in(cells: Iterable[str]) -> str:
+    """Return a cell whose text is a number only if a comma is the decimal mark, or else ""."""
+    for cell in cells:
+        may_be_one = "," in cell or cell.count(".") > 1
+        if may_be_one and amount_readings(cell.strip())[0].keys() == {","}:
+            return cell.strip()
+    return ""
 
 
 def header_by_name(rows: Sequence[list[str]], id_names: Sequence[str]) -> int:

@@ -57,7 +57,7 @@ class ExportFormat(Enum):
 
 
 class CellType(StrEnum):
-    """How a CSV column is written. Except for TEXT, these are the values of `--type`."""
+    """How a CSV column is written. These are the values of `--type`."""
 
     TEXT = "text"
     DATE = "date"
@@ -86,6 +86,7 @@ class RecordExport:
     is_history: bool = False  # its rows are changes, which no import reads
     count: int = field(default=0, init=False)
     _columns: dict[str, set[CellType]] = field(default_factory=dict, init=False)
+    _spaced: set[str] = field(default_factory=set, init=False)  # an import would trim their text
     _id_column: str = field(default="id", init=False)
     _losses: Counter[str] = field(default_factory=Counter, init=False)
 
@@ -113,6 +114,8 @@ class RecordExport:
             types = self._columns.setdefault(name, set())
             if value is not None:
                 types.add(_type_of(value))
+            if isinstance(value, str) and value != value.strip():
+                self._spaced.add(name)
         if len(self._columns) + 2 > COLUMNS_MAX:  # with the ID and the version
             raise BadRequest(
                 f"could not export as CSV: the records need more than {COLUMNS_MAX:,} columns",
@@ -225,7 +228,7 @@ class RecordExport:
         if self.format is not ExportFormat.JSON_LINES:
             options.append("--unescape")
         for name, kind in self._column_types().items():
-            if kind is not CellType.TEXT:
+            if kind is not CellType.TEXT or name in self._spaced:
                 typed = f"{name}={kind}"
                 options += [f"--type={typed}"] if name.startswith("-") else ["--type", typed]
         return options

@@ -134,21 +134,25 @@ class TableColumn:
     def __post_init__(self) -> None:
         self.is_guessed = not self.kind
         is_open_sheet = self.is_guessed and not self.delimiter
+        self._may_have_dates = is_open_sheet or (self.kind == "mixed" and not self.delimiter)
         self._may_have_amounts = is_open_sheet or self.kind in {"mixed", "decimal text"}
+        is_declared_text = self.is_declared and self.kind == "text"
+        self._drops_spaces = self.options.is_tidy and not (self.is_id or is_declared_text)
         kind = self.kind.removesuffix(" text")
         number_kind = kind if kind in _NUMBER_KINDS else "numeric"
         self._numbers = NumberColumn(number_kind, self.delimiter, self.options.decimal_mark)
         self._dates = DateColumn(self.kind, self.options.date_order)
 
     def text_of(self, cell: str) -> str | None:
-        """Return a cell without its escapes, or None if it counts as empty."""
+        """Return a cell without its escapes and stray spaces, or None if it counts as empty."""
         stripped = cell.strip()
         options = self.options
         if not stripped or (stripped in options.empty_texts and not self.is_id):
             return None
-        if "'" in cell and (options.unescape or options.is_tidy):
-            return unescaped(cell, is_export=options.unescape) or None
-        return cell
+        text = stripped if self._drops_spaces else cell
+        if "'" in text and (options.unescape or options.is_tidy):
+            text = unescaped(text, is_export=options.unescape)
+        return (text.strip() if self._drops_spaces else text) or None
 
     def observe(self, cell: TableCell) -> None:
         text = self.text_of(cell.text)
@@ -163,6 +167,8 @@ class TableColumn:
             self._dates.observe(text)
         elif self.kind in _NUMBER_KINDS or (self._may_have_amounts and _is_amount(text)):
             self._numbers.observe(text)
+        elif self._may_have_dates and text[0].isdigit() and is_written_date(text):
+            self._dates.observe(text)
         self._has_codes |= cell.letter == "p" or (text[0] == "0" and text[1:].isdigit())
         if self._candidates and not (self.kind or self.is_id):
             self._candidates = [kind for kind in self._candidates if _looks_like(kind, text)]
@@ -181,7 +187,11 @@ class TableColumn:
             elif self._letters - {"t"}:
                 self.kind = {"d": dates, "b": "boolean"}.get("".join(self._letters), "mixed")
         if self.is_guessed or self.kind == "mixed":
-            self._dates = DateColumn(dates, self.options.date_order)
+            self._dates.kind = dates
+
+    def doubt(self, comma_cell: str) -> None:
+        """Take note of a cell with a decimal comma, in any column of the file."""
+        self._numbers.doubt(comma_cell)
 
     @property
     def has_cells(self) -> bool:
@@ -212,10 +222,19 @@ class TableColumn:
         text = self.text_of(cell.text)
         if stored and cell.letter not in "fuem":
             if text is None:  # an export has no other form for these
-                return stored.value if stored.is_file or stored.value == "" else None
+                is_blank = stored.is_file or is_exported_form("", stored.value)
+                return stored.value if is_blank else None
             is_shown = cell.text == stored.value or is_exported_form(text, stored.value)
             is_reread = bool(self.options.decimal_mark) and isinstance(stored.value, float)
             if is_shown and not (self.is_declared or is_reread):
+                if (
+                    isinstance(stored.value, str)
+                    and stored.value.strip() == cell.text != stored.value
+                ):
+                    note(
+                        "spaces",
+                        f"{quoted(stored.value)} keeps its spaces; --exact writes the cell",
+                    )
                 return stored.value
         else:
             stored = None

@@ -18,7 +18,7 @@ class DateColumn:
     """Pass all cells to `observe`, and then each one to `read`. `kind` is date or datetime."""
 
     def __init__(self, kind: str, order: str = "") -> None:
-        self._kind = kind
+        self.kind = kind
         self._given_order = order
         self._column = Conventions("")
 
@@ -34,7 +34,7 @@ class DateColumn:
             note("serial", f"{quoted(text)} is read as a spreadsheet's serial number, {day}")
         elif f"{day.year:04}" not in text:
             note("century", f"{quoted(text)} has no century, and is read as {day}")
-        if self._kind == "datetime":
+        if self.kind == "datetime":
             return f"{day}T{clock or '00:00:00'}"
         if clock.strip("0:.Z+"):
             raise BadCell(f"{quoted(text)} has a time of day", hint="use the type datetime")
@@ -44,7 +44,7 @@ class DateColumn:
         if not days or (self._given_order and self._given_order not in days):
             order = f" in the order {self._given_order}" if days else ""
             hint = "" if any(map(str.isdigit, text)) else EMPTY_HINT
-            raise BadCell(f"{quoted(text)} is not a valid {self._kind}{order}", hint=hint)
+            raise BadCell(f"{quoted(text)} is not a valid {self.kind}{order}", hint=hint)
         possible = [days[self._given_order]] if self._given_order else self._column.days(days)
         if len(possible) > 1:
             choices = " or ".join(map(str, possible))

@@ -40,6 +40,10 @@ class NumberColumn:
         elif not _WHOLE.fullmatch(text):
             self._column.add_amount(text, *self._readings(text))
 
+    def doubt(self, comma_cell: str) -> None:
+        """Take note of a cell with a decimal comma, in any column."""
+        self._column.comma_elsewhere = comma_cell
+
     def read(self, cell: str, note: Noting, *, native: str | None = None) -> int | float | str:
         """Return a cell's number, or raise BadCell."""
         text = cell.strip()
@@ -90,6 +94,8 @@ class NumberColumn:
             why = f"{quoted(text)} is ambiguous: it is {' or '.join(readings.values())}"
             if examples := " and ".join(map(quoted, self._column.examples.values())):
                 why += f", and the column also has {examples}"
+            elif self._column.comma_elsewhere:
+                why += f", and another column has {quoted(self._column.comma_elsewhere)}"
             raise BadCell(why, hint=_MARK_HINT)
         if plain != text.replace(",", ".").removeprefix("+"):
             note("formatted", f"{quoted(text)} is read as {plain}")

@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from akshi_mesh.client.batch.tables import decimal_comma_in
 from akshi_mesh.commands.records.importing.columns import (
     FieldNames,
     TableCell,
@@ -49,14 +50,19 @@ class ObjectReader:
 
     def observed_rows(self) -> Iterator[tuple[int, Sequence[object], object]]:
         """Yield the line, the ID's parts and the JSON data of each object."""
+        comma_cell = ""
         for line, item in self._source.items:
             if isinstance(item, dict):
                 version = self._take_version(item)
                 parts, fields = self._split(line, item)
                 named = self._named(line, fields)
+                texts = (value for value in fields.values() if isinstance(value, str))
+                comma_cell = comma_cell or decimal_comma_in(texts)
                 yield line, parts, [parts, named, self._observed_cells(line, named), version]
             else:
                 self._findings.add_problem(line, "expected a JSON object")
+        for column in self._columns.values():
+            column.doubt(comma_cell)
         self._findings.check()
         for option, name in sorted(self._unused):
             raise UsageError(f"{option} names {quoted(name)}, which no object of the file has")

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any, Final
 
 from akshi_mesh.cli import output
-from akshi_mesh.client.batch.tables import TableRow, TableSource
+from akshi_mesh.client.batch.tables import TableRow, TableSource, decimal_comma_in, repeats_header
 from akshi_mesh.commands.records.importing.columns import (
     FieldNames,
     StoredValue,
@@ -53,6 +53,7 @@ class TableReader:
         self._headers = [self._header_name(cell) for cell in source.header.cells]
         while len(self._headers) > 1 and not self._headers[-1]:
             self._headers.pop()
+        self._header_cells = [cell.strip() for cell in source.header.cells[: len(self._headers)]]
         self._unnamed: set[int] = set()  # columns that must stay empty
         self._extra: set[int] = set()  # columns beyond the header that were refused
         self._skipped = {self._index("--skip-column", name) for name in options.skipped_columns}
@@ -146,6 +147,7 @@ class TableReader:
         rows = self._source.rows
         width = len(self._headers)
         columns = [*self._ids, *self._columns]
+        comma_cell = ""
         row = next(rows, None)
         while row is not None:
             following = next(rows, None)
@@ -154,6 +156,7 @@ class TableReader:
             suspicion = suspicion_of(row, self._id_cell(row), width, is_last=following is None)
             if self._is_wanted(row, suspicion):
                 self._has_suspects |= bool(suspicion)
+                comma_cell = comma_cell or decimal_comma_in(row.cells)
                 cells = row.cells + [""] * (width - len(row.cells))
                 data = [cells, row.kinds.ljust(len(cells), "t"), row.details or {}, suspicion]
                 if suspicion <= Suspicion.WORD or self._options.exact:
@@ -163,6 +166,8 @@ class TableReader:
             row = following
         for column in self._columns:
             column.settle()
+            if not self._options.unescape:  # an export's text says nothing about its numbers
+                column.doubt(comma_cell)
 
     def _lacks_only_version(self, row: TableRow) -> bool:
         """Return whether a row was added to an export, and has not lost one of its other cells."""
@@ -172,7 +177,9 @@ class TableReader:
     def _is_wanted(self, row: TableRow, suspicion: Suspicion) -> bool:
         width = len(self._headers)
         is_short = len(row.cells) < width and bool(self._source.delimiter)
-        if width > 1 and row.cells[:width] == self._headers and not self._options.unescape:
+        # An exported record may equal its header in all but the version.
+        may_be_record = self._options.unescape and self._version_index is None
+        if repeats_header(row.cells, self._header_cells) and not may_be_record:
             self._findings.add_note(row.line, "header", "skipped a repetition of the header")
             return False
         if suspicion > Suspicion.WORD and (is_short or not self._id_cell(row)):

@@ -6,7 +6,9 @@ Usually an amount has one reading, or both agree. If they differ, as for `1.500`
 - If they use the other mark, this separator groups thousands. That needs a second sign, because a
   column can also be pasted together from two sources: another cell groups its digits in this way,
   or the file's delimiter is the usual one for that decimal mark.
-- If no cell has a decimal comma, a point is a decimal point, except in a file with semicolons.
+- If no cell of the whole table has a decimal comma, a point is a decimal point, except in a file
+  with semicolons. So another column can make a cell ambiguous. It never settles one, because it may
+  be from another source.
 
 The order of day and month is never guessed from the separators or the locale. A cell in which only
 one order is valid settles it for the column, unless another cell proves the opposite.
@@ -24,6 +26,7 @@ class Conventions:
 
     def __init__(self, delimiter: str) -> None:
         self.examples: dict[str, str] = {}  # a cell that proves it, for each decimal mark
+        self.comma_elsewhere = ""  # a cell of any column that proves a decimal comma
         self.currency = ""  # the first
         self.has_several_currencies = False
         self._usual_mark = "," if delimiter == ";" else "."
@@ -53,7 +56,8 @@ class Conventions:
             return readings[separator]
         if self.examples.keys() == {other} and other in {self._usual_mark, *self._grouping_marks}:
             return readings[other]
-        is_assumed = may_assume and separator == self._usual_mark == "." and not self.examples
+        has_doubt = bool(self.examples or self.comma_elsewhere)
+        is_assumed = may_assume and separator == self._usual_mark == "." and not has_doubt
         return readings["."] if is_assumed else None
 
     def days(self, days: dict[str, date]) -> list[date]:

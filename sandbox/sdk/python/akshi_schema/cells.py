@@ -25,7 +25,8 @@ _TIME_PATTERN = f"^{TEXT_PATTERNS[datetime]}$"
 class _Settled(str):
     """A cell with the `reading` that its column supports, which is None if it supports none.
 
-    A list means that the column says nothing, so that the field's type may decide.
+    A list means that the column says nothing, so that the field's type may decide. If it has only
+    the whole number, another column forbids assuming a decimal point.
     """
 
     __slots__ = ("reading",)
@@ -171,7 +172,8 @@ def _number(cell: str, delimiter: str, *, is_whole: bool = False) -> str:
     if isinstance(cell, _Settled) and isinstance(cell.reading, list):
         wholes = [plain for plain in readings.values() if is_whole_amount(plain)]
         is_certain = is_whole and len(wholes) == 1
-        number = wholes[0] if is_certain else Conventions(delimiter).amount(text, readings)
+        assumed = Conventions(delimiter).amount(text, readings, may_assume=len(cell.reading) > 1)
+        number = wholes[0] if is_certain else assumed
     elif isinstance(cell, _Settled):
         number = next((plain for plain in readings.values() if plain == cell.reading), None)
     else:  # the cells of other rows may have another currency

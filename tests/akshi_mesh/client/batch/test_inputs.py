@@ -5,11 +5,15 @@ import io
 import json
 import random
 import re
+from dataclasses import dataclass
 
 import pytest
 
 from akshi_mesh.client.batch import inputs
 from akshi_mesh.errors import UsageError
+from sandbox.sdk.python.akshi_schema.cells import read_row
+from sandbox.sdk.python.akshi_schema.convert import shape_of
+from sandbox.sdk.python.akshi_schema.plain import Mismatch
 
 CSV = "id,text\n1,Die Miete für die Wohnung beträgt mehr als für die Gäste möglich wäre\n2,\n"
 ROWS = list(csv.DictReader(io.StringIO(CSV)))
@@ -37,6 +41,7 @@ def values(*args, **options):
         CSV.rstrip(),
         *(title + CSV for title in ("Report\n\n", "Report,\n", "Report\n")),
         CSV + "id,text\n",
+        CSV.replace("id,", "id ,") + "id ,text\n",
     ],
     ids=lambda _: "",
 )
@@ -86,6 +91,27 @@ def test_cell_that_depends_on_its_column_is_sent_with_its_reading(cells, reading
     first, _ = parts("id,n\n" + "".join(f'1,"{cell}"\n' for cell in cells))
     assert first["data"]["n"] == cells[0]
     assert first["metadata"]["akshi"]["readings"] == {"n": reading}
+
+
+@dataclass
+class Weighed:
+    kg: float
+
+
+@dataclass
+class Counted:
+    kg: int
+
+
+def test_decimal_comma_in_another_column_leaves_a_point_to_whole_numbers():
+    def read(kind, other):
+        first, _ = parts(f'kg,price\n1.250,\n7,"{other}"\n')
+        return read_row(first["data"], shape_of(kind), ",", first["metadata"]["akshi"]["readings"])
+
+    assert read(Weighed, "1,204.5") == Weighed(1.25)
+    assert read(Counted, "1.204,5") == Counted(1250)
+    with pytest.raises(Mismatch, match="ambiguous"):
+        read(Weighed, "1.204,5")
 
 
 def test_punctuation_in_a_single_column_is_not_a_delimiter():

@@ -1,5 +1,6 @@
 """Fixtures like those of `importer.py`, whose command reaches a `Desk` instead of a node."""
 
+import io
 import json
 from concurrent.futures import Future
 from functools import partial
@@ -12,6 +13,7 @@ from akshi_mesh.api.operation import OWNER
 from akshi_mesh.cli import workbooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.records import operations
+from akshi_mesh.features.records.export import ExportFormat, RecordExport
 from sandbox.reader.cell_values import values_in
 from tests.akshi_mesh.features.records.desk import Desk
 from tests.promises.world import typed
@@ -54,6 +56,19 @@ def records(monkeypatch):
     yield client
     token.run_sync_soon(finished.set)
     thread.join()
+
+
+def export(records, file_format=ExportFormat.CSV):
+    """Return the text of an export, and the options that it names for its import."""
+    file = io.BytesIO()
+    result = RecordExport(io.BytesIO(), file_format)
+    result.add(records.call(operations.list_, "notes")["records"])
+    result.write(file)
+    return file.getvalue().decode("utf-8-sig"), result.import_options()
+
+
+def column(records, name):
+    return [fields.get(name) for fields in records.values().values()]
 
 
 def copy_first_sheet(file, *_, add, **__):

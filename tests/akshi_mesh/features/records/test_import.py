@@ -131,7 +131,7 @@ def test_workbook_is_imported_with_the_types_of_its_cells(load, records):
         ["All", "", "><f>SUM(C3:C4)</f><v>7</v></c>"],
     )
     assert "row 5" in load(xlsx(rows), "--tidy", name="stock.xlsx").err
-    first = {"name": " a\nb", "qty": 3, "kg": 1.125, "zip": "01234", "paid": True}
+    first = {"name": "a\nb", "qty": 3, "kg": 1.125, "zip": "01234", "paid": True}
     second = {"name": "106", "qty": 4, "kg": 2, "zip": "12345", "paid": None}
     assert values(records) == {
         "17": first | {"due": "2027-03-04T00:00:00"},

@@ -57,7 +57,7 @@ def test_named_last_row_that_adds_up_other_cells_needs_a_decision(load, records)
 
 
 def test_codes_among_the_numbers_of_a_workbook_stay_text(load, records):
-    codes = ["12E3", "2XXL", "1002 ABC", " 012"]
+    codes = ["12E3", "2XXL", "1002 ABC", "+12"]
     load(workbook(["id", "part"], *enumerate([1001, "5 EUR", *codes])), **XLSX)
     assert [fields["part"] for fields in records.values().values()] == [1001, 5, *codes]
 

@@ -10,26 +10,14 @@ import pytest
 
 from akshi_mesh.client import record_batches
 from akshi_mesh.features.records import import_history, operations
-from akshi_mesh.features.records.export import ExportFormat, RecordExport
+from akshi_mesh.features.records.export import ExportFormat
 from tests.akshi_mesh.features.records import desk_importer
+from tests.akshi_mesh.features.records.desk_importer import column, export
 from tests.akshi_mesh.features.records.importer import workbook
 
 records = desk_importer.records
 load = desk_importer.load
 JSONL = {"name": "a.jsonl"}
-
-
-def export(records, file_format=ExportFormat.CSV):
-    """Return the text of an export, and the options that it names for its import."""
-    file = io.BytesIO()
-    result = RecordExport(io.BytesIO(), file_format)
-    result.add(records.call(operations.list_, "notes")["records"])
-    result.write(file)
-    return file.getvalue().decode("utf-8-sig"), result.import_options()
-
-
-def column(records, name):
-    return [fields.get(name) for fields in records.values().values()]
 
 
 @pytest.fixture
@@ -244,13 +232,15 @@ def edited_json(text, edits, draw):
 
 
 def edited_table(text, edits, draw, form):
-    """Type the edits as a person would, and sort the rows and the columns."""
+    """Type the edits as a person would, leave stray spaces, and sort the rows and the columns."""
     delimiter = ";" if form == "semicolons" else ","
     lines = csv.DictReader(io.StringIO(text, newline=""), delimiter=delimiter)
     rows = {row["id"]: row for row in lines}
     for (record_id, name), value in edits.items():
         cell = value if isinstance(value, str) else "" if value is None else json.dumps(value)
         rows[record_id][name] = cell.replace(".", ",") if delimiter == ";" else cell
+    for row in rows.values():
+        row[draw.choice(["name", "qty", "due", "_version"])] += " "
     header = draw.sample(lines.fieldnames, len(lines.fieldnames))
     shuffled = draw.sample(list(rows.values()), len(rows))
     table = [header, *([row[name] for name in header] for row in shuffled)]
