@@ -165,9 +165,15 @@ class ObjectReader:
     def read_version(self, data: Any) -> str:
         return str(data[3])
 
-    def read(self, line: int, data: Any, _record: RecordState | None) -> dict[str, Any]:
+    def read(self, line: int, data: Any, record: RecordState | None) -> dict[str, Any]:
         """Return the fields of an object."""
         fields: dict[str, Any] = data[1]
+        stored = record["value"] if record and self.read_version(data) else {}
+        for name in fields.keys() & stored.keys():
+            # JavaScript saves an exported 4.0 as 4, and pandas may do the opposite.
+            is_respelled = {type(fields[name]), type(stored[name])} == {int, float}
+            if is_respelled and fields[name] == stored[name]:
+                fields[name] = stored[name]
         for name, cell in data[2].items():
             fields[name] = self._columns[name].read(TableCell(*cell), line, self._findings)
         return fields

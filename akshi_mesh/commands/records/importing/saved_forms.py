@@ -7,6 +7,7 @@ is an edit.
 
 import json
 import re
+import unicodedata
 from decimal import Decimal
 from typing import TYPE_CHECKING, Final
 
@@ -44,6 +45,8 @@ def is_saved_form(cell: str, stored: object) -> bool:
     original = stored if isinstance(stored, str) else json.dumps(stored)
     if "\r" in original or "\r" in cell or "\0" in original:  # an export replaces NUL
         return original.replace("\0", "\ufffd").strip().splitlines() == cell.strip().splitlines()
+    if not cell.isascii() and cell != original == unicodedata.normalize("NFC", cell):
+        return True
     text = cell.strip().lower()
     original = original.strip().lower()
     if max(len(text), len(original)) > _CHARS_MAX:

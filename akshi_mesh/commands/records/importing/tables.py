@@ -99,7 +99,7 @@ class TableReader:
         for index, given in enumerate(names):
             if index in id_only or index in self._skipped:
                 continue
-            if given == VERSION_COLUMN and index not in renames:
+            if given.lower() == VERSION_COLUMN and index not in renames:
                 self._version_index = index
                 continue
             if not given:

@@ -125,6 +125,21 @@ def test_spreadsheets_form_of_the_exported_value_is_not_an_edit(load, records):
     assert "0 records written" in load(text.replace('"01234"', "1234")).out
 
 
+def test_header_in_capitals_and_decomposed_accents_are_not_edits(load, records):
+    records.update("a", {"name": "Zoë", "town": "Lund"})
+    text, _ = export(records)
+    records.update("a", {"town": "Oslo"})
+    saved = text.replace("_version", "_VERSION").replace("ë", "e\u0308")
+    assert "0 records written" in load(saved).out
+
+
+def test_number_that_a_json_library_has_respelled_is_not_an_edit(load, records):
+    records.update("a", {"qty": 7, "kg": 4.0, "ok": 1})
+    text, _ = export(records, ExportFormat.JSON_LINES)
+    load(json.dumps(json.loads(text) | {"qty": 7.0, "kg": 4, "ok": True}), **JSONL)
+    assert json.dumps(records.values()["a"]) == '{"kg": 4.0, "ok": true, "qty": 7}'
+
+
 def test_added_row_needs_no_version_and_may_have_a_copied_one(load, records, exported):
     copied = exported.splitlines()[1].replace('"1"', '"4"')
     load(f"{exported}3,Cy,Oslo\r\n{copied}\r\n")
