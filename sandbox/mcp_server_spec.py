@@ -91,8 +91,9 @@ class McpServerSpec:
     #: Up to {TOOLS_MAX} tools that the agent may call; `*` is a wildcard. **An empty list allows
     #: none.**
     tools: tuple[str, ...] = ()
-    #: The server's only environment variables, up to {ENV_MAX}: a list of names to inherit from the
-    #: node, or a table with `A = "value"`, `B = true` to inherit, or `C = { secret = "NAME" }`.
+    #: The server's only environment variables besides the node's time zone, up to {ENV_MAX}: a list
+    #: of names to inherit from the node, or a table with `A = "value"`, `B = true` to inherit, or
+    #: `C = { secret = "NAME" }`.
     env: tuple[str, ...] = ()
     #: Up to {PATHS_MAX} paths that the server may read, besides system libraries and its own
     #: program.

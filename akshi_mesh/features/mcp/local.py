@@ -18,6 +18,7 @@ from sandbox.jail.policy import JailPolicy
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 from sandbox.runtimes.native.program import files_of, jit_bytes_of
+from sandbox.runtimes.native.time_zones import with_time_zones
 
 _BY_NAME: Final = re.compile(rb"#!\s*/usr/bin/env\s+(?:-S\s+)?([A-Za-z0-9_][\w.+-]*)")
 # In order of preference: a Node or Python exception, then any line that mentions a failure.
@@ -66,7 +67,7 @@ def policy_of(
         run += files_of(interpreter)
         if (folder := str(Path(interpreter).parent)) not in SYSTEM_PATH:
             env.setdefault("PATH", os.pathsep.join((folder, *SYSTEM_PATH)))
-    return JailPolicy(
+    policy = JailPolicy(
         argv=(program, *spec.argv[1:]),
         env=tuple(env.items()),
         run=tuple(dict.fromkeys(run)),
@@ -79,6 +80,7 @@ def policy_of(
         jit_bytes=jit_bytes_of(interpreter or program),
         processes=spec.processes,
     )
+    return with_time_zones(policy, environ)
 
 
 def why_not_startable(

@@ -17,6 +17,7 @@ from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
 from sandbox.runtimes.native.microvm import Microvm
 from sandbox.runtimes.native.program import files_of, jit_bytes_of, thread_counts
+from sandbox.runtimes.native.time_zones import with_time_zones
 from sandbox.runtimes.native.tool_settings import tool_settings
 
 if TYPE_CHECKING:
@@ -145,9 +146,9 @@ class NativeImage:
             is_agent=True,
             descriptors=DESCRIPTORS_MAX,
             processes_max=THREADS_MAX,
+            has_local_zone=not self.utc,
         )
-        if self.utc:
-            program = program._replace(env=(*program.env, ("TZ", "UTC")), has_local_zone=False)
+        program = with_time_zones(program, os.environ)
         if self.a2a_port:  # `akshi_agent` raises the limit when it needs to
             program = program._replace(processes=THREADS_MAX)
         if self.code:

@@ -432,7 +432,8 @@ def _libraries(executable: Path) -> list[Path]:
             *(p for n in _LIBRARIES if (p := prefix / n).is_dir()),
         ]
     elif (libraries / "node_modules").is_dir() or any(libraries.glob("python3.*")):
-        found = [libraries]
+        zones = prefix / "share/zoneinfo"  # conda's Python looks only there
+        found = [libraries, zones] if zones.is_dir() else [libraries]
     else:
         return []
     return [path for path in found if path.resolve().is_relative_to(prefix.resolve())]

@@ -6,7 +6,9 @@ import os
 import re
 import shutil
 import socket
+import sys
 import textwrap
+import zoneinfo
 from pathlib import Path
 
 import pytest
@@ -17,7 +19,7 @@ from sandbox.kernel import machine_cpus
 from sandbox.ports import AttemptCompleted, AttemptFailed
 from sandbox.runtimes.native.program import COMMAND, NativeJail
 from sandbox.runtimes.native.runtime import NativeRuntime
-from tests.attacks.jail_helpers import SYSTEM_PYTHON
+from tests.attacks.jail_helpers import BASE_PYTHON, SYSTEM_PYTHON
 from tests.sandbox.fakes import FakeNode
 from tests.sandbox.runtimes.native_world import (  # noqa: F401
     Clerk,
@@ -53,20 +55,75 @@ async def inside(host, folder, code, **changes):
     return text_of(await host.run())
 
 
-async def outside(folder, python=SYSTEM_PYTHON):
+async def outside(folder, python=SYSTEM_PYTHON, **env):
     """Run the program that `inside` wrote, without a jail."""
-    done = await trio.run_process([python, "agent.py"], cwd=folder, env={}, capture_stdout=True)
+    done = await trio.run_process([python, "agent.py"], cwd=folder, env=env, capture_stdout=True)
     return done.stdout.decode().removesuffix("\n")
 
 
 @pytest.mark.parametrize("utc", [True, False])
-async def test_agent_with_utc_does_not_get_the_machines_time_zone(clerk, folder, utc):
+async def test_agent_with_utc_does_not_get_the_machines_time_zone(clerk, folder, utc, monkeypatch):
+    monkeypatch.setenv("TZ", "Asia/Tokyo")
     code = """
         import os
         print(os.environ.get("TZ"), os.path.lexists("/etc/localtime"))
     """
-    expected = "UTC False" if utc else f"None {Path('/etc/localtime').exists()}"
+    expected = "UTC False" if utc else f"Asia/Tokyo {Path('/etc/localtime').exists()}"
     assert await inside(clerk, folder, code, utc=utc) == expected
+
+
+TOKYO = "/usr/share/zoneinfo/Asia/Tokyo"
+
+
+@pytest.mark.parametrize("setting", ["Asia/Tokyo", "JST-9", ":{zones}/Office", "Office"])
+async def test_local_time_is_that_of_the_node(host, folder, setting, tmp_path, monkeypatch):
+    shutil.copy(TOKYO, tmp_path / "Office")
+    tmp_path.chmod(0o755)
+    env = {"TZ": setting.format(zones=tmp_path)}
+    if setting == "Office":
+        env["TZDIR"] = str(tmp_path)
+    for name, value in env.items():
+        monkeypatch.setenv(name, value)
+    code = "import datetime; print(datetime.datetime.fromtimestamp(1_800_028_800).astimezone())"
+    found = await inside(host, folder, code)
+    assert found == await outside(folder, **env) == "2027-01-16 01:00:00+09:00"
+
+
+async def test_agents_own_tz_takes_precedence(host, folder, monkeypatch):
+    monkeypatch.setenv("TZ", "Asia/Tokyo")
+    code = "import time; print(time.tzname[0])"
+    assert await inside(host, folder, code, environment=(("TZ", "Europe/Berlin"),)) == "CET"
+
+
+ZONES = """
+    import datetime, zoneinfo
+    def zones():
+        summer = datetime.datetime(2027, 7, 1, tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))
+        return f"{summer} {len(zoneinfo.available_timezones())} {zoneinfo.TZPATH}"
+    def answer(task):
+        return zones()
+    if __name__ == "__main__":
+        print(zones())
+"""
+
+
+@pytest.mark.parametrize("utc", [True, False])
+async def test_program_has_the_zones_of_its_interpreter(host, folder, utc, monkeypatch):
+    monkeypatch.setattr(zoneinfo, "TZPATH", ())  # as if the node ran on another Python
+    found = await inside(host, folder, ZONES, command=(BASE_PYTHON, "agent.py"), utc=utc)
+    assert found == await outside(folder, BASE_PYTHON)
+
+
+async def test_runner_has_the_zones_of_the_node(host, folder, tmp_path, monkeypatch):
+    tmp_path.chmod(0o755)
+    (tmp_path / "Europe").mkdir()
+    shutil.copy(TOKYO, tmp_path / "Europe/Berlin")
+    monkeypatch.setenv("PYTHONTZPATH", str(tmp_path))
+    monkeypatch.setattr(zoneinfo, "TZPATH", (str(tmp_path),))
+    await start_runner(host, folder, ZONES)
+    expected = await outside(folder, sys.executable, PYTHONTZPATH=str(tmp_path))
+    assert text_of(await host.run()) == expected
+    assert expected.startswith("2027-07-01 00:00:00+09:00")
 
 
 async def test_machine_files_describe_the_agents_limits_and_not_the_host(clerk, folder):

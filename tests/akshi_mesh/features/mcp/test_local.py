@@ -104,3 +104,18 @@ def test_read_only_confirmation_applies_to_one_definition():
     assert not pins.is_reading(AGENT, "files", "look")
     with pytest.raises(Denied, match="has changed"):
         pins.confirm_reads(AGENT, "files", {"look": first})
+
+
+@pytest.mark.parametrize("own", [(), (("TZ", "Europe/Berlin"),)])
+def test_server_has_the_nodes_time_zone_unless_it_sets_one(own):
+    spec = McpServerSpec("a", ("/bin/true",), env_values=own)
+    policy = policy_of(spec, hidden=(), trusted=(), environ={"TZ": "Asia/Tokyo", "KEY": "k"})
+    assert policy.env == (own or (("TZ", "Asia/Tokyo"),))
+
+
+def test_zone_file_among_the_nodes_private_files_stays_hidden(tmp_path):
+    (tmp_path / "zone").touch()
+    environ = {"TZ": f"{tmp_path}/zone", "TZDIR": str(tmp_path.parent)}
+    spec = McpServerSpec("a", ("/bin/true",))
+    policy = policy_of(spec, hidden=(str(tmp_path),), trusted=(), environ=environ)
+    assert not set(environ.values()) & set(policy.read)
