@@ -6,6 +6,7 @@ created the value.
 """
 
 import base64
+import calendar
 import functools
 import gc
 import io
@@ -90,8 +91,28 @@ def _mktime(parts, /):
     return moment.timestamp()
 
 
+def _with_seconds(pattern, seconds):
+    """Replace `%s` in `pattern` by the Unix time that `seconds()` returns. libc assumes UTC."""
+
+    def replace(found: re.Match) -> str:
+        return str(math.floor(seconds())) if found[1] == "s" else found[0]
+
+    return re.sub("%[-_0]?(.)", replace, pattern) if "s" in pattern else pattern
+
+
+def _format_datetime(self, format):  # noqa: A002 - the built-in method's keyword
+    return _DATE["strftime"](self, _with_seconds(format, self.timestamp))
+
+
+def _seconds_of(parts) -> float:
+    if getattr(parts, "tm_gmtoff", None) is None:
+        return _mktime(parts)
+    return calendar.timegm(parts) - parts.tm_gmtoff
+
+
 def _format(pattern, parts=None, /):
     parts = _localtime() if parts is None else parts
+    pattern = _with_seconds(pattern, lambda: _seconds_of(parts))
     if getattr(parts, "tm_zone", None):
         hours, minutes = divmod(abs(parts.tm_gmtoff) // 60, 60)
         sign = "-" if parts.tm_gmtoff < 0 else "+"
@@ -128,6 +149,7 @@ def install() -> None:
         now=classmethod(_now),
         fromtimestamp=classmethod(_from_timestamp),
         timestamp=_timestamp,
+        strftime=_format_datetime,
         astimezone=_as_timezone,
     )
     sys._clear_internal_caches()
