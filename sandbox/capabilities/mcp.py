@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 _PLAIN_KEY = re.compile(r"[a-z0-9_-]+")
 READS: Final = "mcp.reads"  # the risk field for tools that the owner confirmed as read-only
-DESTRUCTIVE: Final = "mcp.destructive"  # the risk field for tools that declare destructiveHint
+DESTRUCTIVE: Final = "mcp.destructive"  # the risk field for tools that are annotated as such
 FIELDS_MAX = 1_024  # paths in one call
 FIELD_CHARS_MAX = 512
 KEY_CHARS_MAX = 128
@@ -187,7 +187,7 @@ class ToolPort(Protocol):
         """Return whether the owner confirmed the tool's recorded definition as read-only."""
 
     def is_destructive(self, agent: str, request: CallTool) -> bool:
-        """Return whether the tool's recorded definition declares `destructiveHint`."""
+        """Return whether the annotations of the tool's recorded definition make it destructive."""
 
     def argument_names(self, agent: str, request: CallTool) -> Collection[str] | None:
         """Return the argument names in the tool's recorded schema, or None if there is none yet."""

@@ -52,6 +52,24 @@ CREATE TABLE IF NOT EXISTS mcp_reads (
 )
 
 
+def hints_destruction(annotations: object) -> bool:
+    """Return whether a tool's `annotations` make it destructive, with MCP's defaults for the rest.
+
+    Those defaults would also cover a tool without any annotations, but most servers have none, so
+    such a tool is rated by its arguments alone.
+
+    >>> [hints_destruction({"readOnlyHint": hint}) for hint in (True, False, None)]
+    [False, True, False]
+    >>> hints_destruction({"title": "Add"}), hints_destruction({"destructiveHint": False})
+    (True, False)
+    """
+    if not isinstance(annotations, dict) or all(hint is None for hint in annotations.values()):
+        return False
+    if isinstance(declared := annotations.get("destructiveHint"), bool):
+        return declared
+    return annotations.get("readOnlyHint") is not True
+
+
 @dataclass(frozen=True, slots=True)
 class Definition:
     """A tool's untrusted definition, as canonical JSON.
@@ -342,9 +360,8 @@ class Pins:
         )
 
     def is_destructive(self, agent: str, server: str, tool: str) -> bool:
-        """Return whether the tool's approved definition declares `destructiveHint`."""
-        hints = self._approved(agent, server, tool).get("annotations")
-        return isinstance(hints, dict) and hints.get("destructiveHint") is True
+        """Return whether the annotations of the tool's approved definition make it destructive."""
+        return hints_destruction(self._approved(agent, server, tool).get("annotations"))
 
     def argument_names(self, agent: str, server: str, tool: str) -> frozenset[str] | None:
         """Return the argument names in a tool's approved schema, or None if it is not approved."""

@@ -91,6 +91,12 @@ def test_first_call_of_a_destructive_tool_waits_for_approval(risk):
         world.wait_until(lambda: "delete_contact" in server.called, "the approved call")
 
 
+def test_writing_tool_without_a_destructive_hint_waits_for_approval():
+    writes = DELETE | {"annotations": {"readOnlyHint": False}}
+    with clerk_with(writes) as (node, server), world.running(node):
+        assert ask_to_delete(node, server)["tier"] == "high"
+
+
 def test_destructive_tool_that_the_server_adds_later_waits_for_approval():
     with clerk_with(FIND) as (node, server):
         with world.running(node):
