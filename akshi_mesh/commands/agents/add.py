@@ -47,6 +47,7 @@ from akshi_mesh.features.agents.rights import (
     refuse_program_folder,
     summary_of,
     with_agent,
+    with_loopback,
 )
 from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
@@ -319,7 +320,7 @@ def write_allowed(
     """
     name = choices.name
     budget = choices.budget
-    rights = from_here(session, _texts(allowed))
+    rights = from_here(session, with_loopback(_texts(allowed)))  # as the node does
     if budget is None and Capability.INFERENCE in allowed.keys() - read_allowed(choices.allow):
         # A script that passed --cap inference is not prompted.
         budget = asked_budget(session)

@@ -232,12 +232,13 @@ def add(
 
     Example: akshi-node agents add clerk.py --cap journal
     """
-    from akshi_mesh.features.agents.rights import read_budget
+    from akshi_mesh.features.agents.rights import read_budget, with_loopback
 
     session.require_home()
     _check_options(a2a_port, resume, workspace)
     daily = None if budget is None else read_budget(budget)
-    choices = Choices(name or "", allow or (), tier, a2a_port or 0, trial, daily, inherit)
+    rights = with_loopback(allow or ())
+    choices = Choices(name or "", rights, tier, a2a_port or 0, trial, daily, inherit)
     is_coding = workspace is not None
     choices = replace(choices, has_labels=labels)
     if instructions is not None or python or (model is not None and not is_coding):
@@ -443,6 +444,7 @@ def update(
     Example: akshi-node agents update clerk.akshi
     """
     from akshi_mesh.commands.agents import packages, versions
+    from akshi_mesh.features.agents.rights import with_loopback
 
     if not words:
         raise UsageError("specify a package file", hint="akshi-node agents update FILE")
@@ -451,7 +453,7 @@ def update(
     agent = words[0] if len(words) == 2 else None
     choices = Choices(
         "",
-        allow or (),
+        with_loopback(allow or ()),
         tier,
         has_trial=trial,
         signer=signer,

@@ -89,7 +89,7 @@ def dev(
     from akshi_mesh.commands.agents.dev_loop import DevAgent, DevLoop, some_node
     from akshi_mesh.commands.agents.dev_program import added_program, find_program
     from akshi_mesh.config.load import placed
-    from akshi_mesh.features.agents.rights import from_here
+    from akshi_mesh.features.agents.rights import from_here, with_loopback
 
     source = Path(placed(str(source), base=Path.cwd()))
     if not source.exists():
@@ -99,7 +99,7 @@ def dev(
         name = program.name
     project = find_program(session, source, name, command, tier)
     parts = _parts_of(text, data)
-    allowed = from_here(session, allow or ())
+    allowed = from_here(session, with_loopback(allow or ()))
     journals = _journals_to_write(allowed, write=write)
     _refuse_mount(mount, plain=plain, is_program=project is not None)
     tier = _install(session, source, name, tier, plain=plain, project=project)

@@ -29,6 +29,7 @@ from akshi_mesh.features.agents.rights import (
     refuse_program_folder,
     require_absolute,
     with_agent,
+    with_loopback,
 )
 
 
@@ -88,7 +89,7 @@ def from_file(
     command = terms.native.command if terms.native else ()
     name = name_for(node, path, name, inherits=inherits, once=once, command=command)
     source = _source(path)
-    allowed = read_allowed(checked_rights(node, terms.allow))
+    allowed = read_allowed(checked_rights(node, with_loopback(terms.allow)))
     spec_of(name, str(source), allowed)  # validates the allowlists
     refuse_journal_of_others(node, name, allowed)
     native: dict[str, Any] = {}

@@ -6,6 +6,7 @@ from akshi_mesh.config.load import load_config
 from akshi_mesh.features.agents import operations
 from tests.akshi_mesh.features.deploy.packing import package
 from tests.akshi_mesh.features.deploy.receiving_node import Bob
+from tests.promises.world import EXAMPLES
 
 pytestmark = pytest.mark.slow("long")
 
@@ -34,6 +35,20 @@ def test_typed_loopback_rule_gets_private_and_is_denied_in_the_same_words(bob):
     assert rules_of(bob) == {f"private {rule}" for rule in LOOPBACK}
     bob.node.must("agents", "deny", "clerk", *rights(*LOOPBACK))
     assert rules_of(bob) == set()
+
+
+@pytest.mark.job("processes")
+@pytest.mark.parametrize("how", ["command", "package", "operation"])
+def test_loopback_rule_of_a_new_agent_gets_private(bob, tmp_path, how):
+    source = str(EXAMPLES / "reader.wasm")
+    caps = [word for right in rights(*LOOPBACK) for word in ("--cap", right)]
+    if how == "operation":
+        bob.call(operations.add_file, source, allow=rights(*LOOPBACK), trial=False)
+    else:
+        path = package(tmp_path, "clerk", "1") if how == "package" else source
+        said = bob.node.must("agents", "add", str(path), *caps, "--no-trial")
+        assert "needs 'private'" not in said.err
+    assert rules_of(bob) == {f"private {rule}" for rule in LOOPBACK}
 
 
 def test_package_never_gains_private(bob, tmp_path):
