@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from akshi_mesh.api.errors import Denied
-    from akshi_mesh.api.shapes import PeerFiles, PeerGap, PoolInfo
+    from akshi_mesh.api.shapes import JournalShare, PeerFiles, PeerGap, PoolInfo
     from akshi_mesh.context.providers.agents import Encoder
     from akshi_mesh.transport.broker_session import BrokerSession
     from akshi_mesh.transport.broker_url import BrokerUrl
@@ -182,6 +182,9 @@ class JournalProvider(Protocol):
 
     async def wait_returned(self, journals: list[str]) -> str:
         """Sync briefly. Return why a peer may still have entries that a restore lost, or ""."""
+
+    def shares(self) -> dict[str, list[JournalShare]]:
+        """Return who each shared journal is shared with."""
 
     def may_share(self, journal: str) -> bool:
         """Return whether `journal` can be shared with a new peer immediately."""

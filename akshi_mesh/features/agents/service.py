@@ -207,12 +207,16 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
 
 @dataclass(eq=False, repr=False)
 class ApprovedComponents:
-    """Stores the content ID (CID) of the code that each agent is approved to run."""
+    """Stores the content ID (CID) of the code that each agent is approved to run.
+
+    `first_problem` returns why an agent that is new in this home may not start.
+    """
 
     database: Database
     audit: AuditLog
     _: KW_ONLY
     wall_ms: Callable[[], int]
+    first_problem: Callable[[AgentSpec], ModuleProblem | None] = lambda _spec: None
 
     def __post_init__(self) -> None:
         self.database.create(_OWN_TABLES)
@@ -222,7 +226,11 @@ class ApprovedComponents:
 
         Any code is accepted if none has been approved or pinned for this agent yet.
         """
-        return module_problem(spec, cid, approved=self.approved(spec.name))
+        approved = self.approved(spec.name)
+        is_new = approved is None and self._path(spec.name) is None
+        if is_new and (problem := self.first_problem(spec)):
+            return problem
+        return module_problem(spec, cid, approved=approved)
 
     def problem(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
         """Return why an agent may not run the code with content ID `cid`, or None if it may.
@@ -232,18 +240,18 @@ class ApprovedComponents:
         Raises:
             AuditUnavailable: the approval could not be stored.
         """
-        approved = self.approved(spec.name)
-        if approved is None and spec.wasm_cid is None:
+        if problem := self.changed(spec, cid):
+            return problem
+        if self.approved(spec.name) is None and spec.wasm_cid is None:
             self.approve(spec.name, cid)
-        problem = module_problem(spec, cid, approved=approved)
-        if problem is None and spec.is_python:
+        if spec.is_python:
             self._note_runtime(spec.name)
-        if problem is None and self._path(spec.name) != spec.path:
+        if self._path(spec.name) != spec.path:
             # On failure, this is retried at the next start.
             with suppress(StorageUnavailable), self.database.transaction():
                 row = (spec.name, os.fsencode(spec.path))
                 self.database.execute("INSERT OR REPLACE INTO agent_paths VALUES (?, ?)", row)
-        return problem
+        return None
 
     def fallback_cid(self, spec: AgentSpec) -> str | None:
         """See `ModulePort.fallback_cid`."""

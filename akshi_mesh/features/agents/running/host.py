@@ -35,6 +35,7 @@ from akshi_mesh.features.agents.running.journal_adapter import EntrySearch, Jour
 from akshi_mesh.features.agents.running.journal_tags import warn_of_journal_as_tag
 from akshi_mesh.features.agents.running.lock_origins import UNCHECKED, LockOrigins
 from akshi_mesh.features.agents.running.needs import AgentNeeds
+from akshi_mesh.features.agents.running.own_journals import OwnJournals
 from akshi_mesh.features.agents.running.redaction import SecretRedactor
 from akshi_mesh.features.agents.running.runner_codes import RunnerCodes
 from akshi_mesh.features.agents.running.subtasks import TaskAdapter
@@ -119,7 +120,9 @@ class AgentHost:
         self._log = AgentLog(
             LogStore(node.database), node.cleaned, on_redacted=node.erasure.finish_soon
         )
-        self._components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
+        self._components = ApprovedComponents(
+            node.database, node.audit, wall_ms=wall_ms, first_problem=OwnJournals(node).problem
+        )
         self._records = self._open_records()
         self.databases = self._open_databases()
         self.ports = self._ports()
