@@ -477,8 +477,20 @@ def place_of(failure: Exception) -> str:
     return place
 
 
+_DENIAL_WITH_NOTE: Final = re.compile(r"(approval[-_]denied): .*", re.DOTALL)
+
+
 def read_guest_error(text: str) -> tuple[str, str]:
-    """Return the task's failure code, and the message, for an error that an agent returned."""
+    """Return the task's failure code, and the message, for an error that an agent returned.
+
+    The message goes to the task's sender. Most SDKs quote an unhandled fault in it, and a denial's
+    fault has the approver's note to the agent. Each language escapes that note differently, so the
+    message ends where the note would begin.
+
+    >>> read_guest_error("fetch: approval-denied: approval_denied: pays late")
+    ('guest-error', 'fetch: approval-denied')
+    """
+    text = _DENIAL_WITH_NOTE.sub(r"\1", text)
     for code, prefix in ((INVALID_INPUT, BAD_INPUT_PREFIX), (REJECTED_CODE, REJECTED_PREFIX)):
         if text.startswith(prefix):
             return code, text.removeprefix(prefix)

@@ -51,7 +51,7 @@ def test_300_orders_are_listed_by_summary_and_answered_in_any_order(supplier):
     denied = {info["summary"].split()[-1] for info in infos[:30]}
     supplier.must("approvals", "deny", *(info["id"] for info in infos[:30]), "--note", "sold out")
     for order in denied:
-        with pytest.raises(Rejected, match="not approved: sold out"):
+        with pytest.raises(Rejected, match="not approved"):
             tasks[order].result(wait_s=WAIT_S)
     supplier.must("approvals", "approve", "--capability", "decision", "--yes")
     for order in tasks.keys() - denied:

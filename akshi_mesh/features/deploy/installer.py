@@ -280,9 +280,8 @@ class OrderInstaller:
                     now_ms = self.node.trust.now_ms()
                     self.approvals.consume(approval, question.subject.hash, now_ms=now_ms)
                     self.orders.save(approved)
-            case ApprovalDenied(note=note):
-                reason = "the node's owner denied the deployment"
-                raise _Declined(f"{reason}: {note}" if note else reason)
+            case ApprovalDenied():  # its note is not meant for the sender
+                raise _Declined("the node's owner denied the deployment")
             case TimedOut():
                 raise _Declined("the node's owner did not approve the deployment in time")
             case TooMany(why=why):

@@ -19,11 +19,12 @@ class Fault(Exception):
 
     Attributes:
         code: A machine-readable code, such as "not-allowed". See docs/spec/agent-abi.md.
-        why: A human-readable explanation.
+        why: A human-readable explanation. After a denial, it has the approver's note, which
+            `str` leaves out, so that the note does not reach the task's sender by accident.
     """
 
     def __init__(self, code: str, why: str) -> None:
-        super().__init__(f"{code}: {why}")
+        super().__init__(code if code == "approval-denied" else f"{code}: {why}")
         self.code = code
         self.why = why
 
@@ -50,7 +51,8 @@ class NotApproved(Rejected):
     """`akshi.approval` got no approval. Unless you catch this, the sender receives its message.
 
     Attributes:
-        note: The note of the person who denied the request, or an empty string.
+        note: The note of the person who denied the request, or an empty string. The message
+            leaves it out.
         is_expired: Whether nobody answered in time.
     """
 

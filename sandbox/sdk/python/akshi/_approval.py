@@ -41,8 +41,7 @@ def approval(summary: str, *, data: object = None, timeout: float | None = None)
         answer = json.loads(runtime.call(_http_fetch.fetch, json.dumps(request)))
     except Fault as fault:
         if fault.code == "approval-denied":
-            why = f"not approved: {fault.why}" if fault.why else "not approved"
-            raise NotApproved(why, fault.why) from None
+            raise NotApproved("not approved", fault.why) from None
         if fault.code == "approval-timeout":
             raise NotApproved(fault.why, is_expired=True) from None
         raise

@@ -235,7 +235,7 @@ def _explained(name: str, failure: Exception) -> str:
     if isinstance(failure, Fault):
         meaning = _REFUSALS.get(failure.code, "It did not happen, and will not: do not try again.")
         if failure.code == "approval-denied":  # the reason comes from the user, so it is trusted
-            return f"{meaning} {failure}"
+            return f"{meaning} {failure.code}: {failure.why}"
         return f"{meaning} The reason:\n{_marked(name, str(failure))}"  # may come from a server
     # A bug in a tool: log it, and let the model continue.
     akshi.task.log("error", f"tool {name}: {traceback.format_exc()}"[-4_000:])

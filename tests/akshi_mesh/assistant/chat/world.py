@@ -42,7 +42,7 @@ def answer(task):
         try:
             akshi.journal.append("note", rest)
         except akshi.Fault as fault:
-            return f"not saved: {fault}"
+            return f"not saved: {fault.why}"
         return "saved"
     if verb == "rude":
         task.write("\x1b[2J\x1b]0;owned\x07a\ryou> forged\nyou> forged")

@@ -114,7 +114,8 @@ def test_denial_reaches_task_and_prevents_write(pair: tuple[Node, Node]) -> None
     task_id = _asked_after_the_pause(host, "remember nothing")
     host.must("approvals", "deny", waiting(host)["id"], "--note", "not this")
     task = ended(host, task_id)
-    assert "approval_denied: not this" in json.dumps(task) or "approval-denied" in json.dumps(task)
+    assert "denied" in json.dumps(task)
+    assert "not this" not in json.dumps(task)
     assert entries(host) == before
 
 
