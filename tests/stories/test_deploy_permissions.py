@@ -166,7 +166,7 @@ def test_deploy_permission_cannot_replace_or_remove_owners_agent(nodes, tmp_path
     asked = question(bob, "own")
     assert "it replaces your own agent" in asked["request"]
     bob.must("approvals", "deny", asked["id"], "--note", "mine")
-    assert wait_state(ann, "own", "refused").why == "the node's owner denied the deployment: mine"
+    assert wait_state(ann, "own", "refused").why == "the node's owner denied the deployment"
     assert deploy(ann, package(tmp_path, "own", "2"))["state"] == "waiting"
     ann.must("agents", "remove", "own", "--everywhere", "--yes")
     other_case = deploy(ann, package(tmp_path, "OWN", "1"))
@@ -341,3 +341,26 @@ def test_unpacked_agent_and_misspelled_tag_give_hints(nodes, tmp_path):
     assert refused.err.endswith(" trust add PEER --tag gup\n")
     waits = ann.type("agents", "deploy", package(tmp_path, "unasked", "1"), "--to", "bob")
     assert "on bob, run: akshi-node approvals list" in waits.err
+
+
+def test_rules_that_require_approval_outlive_a_removal_but_not_a_purge(nodes, tmp_path):
+    ann, bob = nodes
+    bob.must("deploy", "allow", "ann", "--agent", "asked", "--cap", "journal")
+
+    def redeploy(version):
+        file = package(tmp_path, "asked", version, "journal")
+        assert deploy(ann, file)["state"] == "running", bob.must("deploy", "received").out
+        return section(bob, "asked")
+
+    redeploy("1")
+    with changing(bob.process.config) as edit:
+        rules = {"journal": {"allow": ["append"]}, "database": False, "decision": True}
+        edit.set((*edit.agent("asked"), "approval"), rules)
+        edit.set((*edit.agent("asked"), "labels"), {"allow": ["POST https://a.example"]})
+    bob.must("reload")
+    for version in ("2", "3"):
+        ann.must("agents", "remove", "asked", "--everywhere", "--yes")
+        settings = redeploy(version)
+        assert (settings["approval"], settings["labels"]) == ({"journal": {"when": "always"}}, {})
+    bob.must("agents", "remove", "asked", "--purge", "--yes")
+    assert not {"approval", "labels"} & redeploy("4").keys()

@@ -133,7 +133,10 @@ def add(
     if not inherits:
         refuse_inheritance(node, name, store.source_of(package))
     edit.append(("agents",), entry(name, package.manifest.main or name, {}))
-    if not terms.deployer:
+    if terms.deployer:
+        for key, rules in node.on_loop(node.records.rules, name).items():
+            edit.set((*edit.agent(name), key), rules)
+    else:
         set_approval_timeout(edit, name, terms.approval_s)
         has_model = Capability.INFERENCE in read_allowed(terms.allow)
         if terms.labels is None and (has_model or package.manifest.signer != node.me()):

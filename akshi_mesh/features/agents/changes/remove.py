@@ -10,7 +10,9 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations, recipes
 from akshi_mesh.features.agents.changes.local import EditedNode
+from akshi_mesh.features.agents.changes.rights import is_deployed
 from akshi_mesh.features.agents.operations import AgentReference, MountAdded, RemovedAgent
+from akshi_mesh.features.agents.packages.kept_rules import rules_to_keep
 from akshi_mesh.features.agents.packages.store import PackageStore
 from akshi_mesh.features.agents.rights import count_stored_schedules
 from akshi_mesh.features.client import operations as client_operations
@@ -47,6 +49,8 @@ def remove(
         raise UsageError(f"{deployer[:80]} did not deploy {name}, so it cannot remove that agent")
     if deployer and spec and not {*spec.postgres_caps} <= {*databases}:
         raise MountAdded(f"{name} has a new database; review its removal again")
+    if spec and not purges and is_deployed(node, name):
+        node.on_loop(node.records.set_rules, name, rules_to_keep(node.written(name)))
     if spec:
         commit(edit)
         node.reload()

@@ -1,6 +1,7 @@
 """Per-agent records in node.db that supplement runtime.toml and outlive the agent's removal.
 
     denied     the permissions that the owner revoked
+    rules      the approval rules of a deployed agent that was removed; see `kept_rules.py`
     deployer   the node that deployed the agent, and the path of that code
     previous   the version that the last update or rollback replaced
     change     the version change in progress
@@ -38,8 +39,8 @@ CREATE TABLE IF NOT EXISTS agent_records (
     PRIMARY KEY (agent, kind)
 ) STRICT, WITHOUT ROWID
 """
-Kind = Literal["denied", "deployer", "previous", "change", "stopped"]
-_OF_PACKAGES: Final[tuple[Kind, ...]] = ("denied", "deployer", "previous")
+Kind = Literal["denied", "rules", "deployer", "previous", "change", "stopped"]
+_OF_PACKAGES: Final[tuple[Kind, ...]] = ("denied", "rules", "deployer", "previous")
 
 
 class RecordUnreadable(Refused):
@@ -91,6 +92,14 @@ class AgentRecords:
     def set_denied(self, agent: str, rights: set[str]) -> None:
         if rights != self.denied(agent):
             self._write(agent, "denied", sorted(rights))
+
+    def rules(self, agent: str) -> dict[str, Any]:
+        """Return the keys of runtime.toml that a deployed agent with this name starts with."""
+        return dict(self._read(agent, "rules") or {})
+
+    def set_rules(self, agent: str, rules: dict[str, Any]) -> None:
+        if rules != self.rules(agent):
+            self._write(agent, "rules", rules)
 
     def deployer(self, agent: str) -> tuple[str, str]:
         """Return the DID of the node that deployed the agent, and the path of the deployed code.
@@ -242,6 +251,8 @@ def is_valid_record(kind: Kind, value: object) -> bool:
     match kind, value:
         case "denied", list(rights):
             return all(isinstance(right, str) and is_deniable_permission(right) for right in rights)
+        case "rules", dict(rules):
+            return rules.keys() <= {"approval", "labels"}
         case "deployer", [str(), str()]:
             return True
         case "previous", {
