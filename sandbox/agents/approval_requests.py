@@ -1,17 +1,20 @@
 """Ask an operator to approve an attempt's host calls and decisions."""
 
 import hashlib
+from contextlib import suppress
 from dataclasses import replace
 
 import trio
 
 from sandbox.agents.open_call import OpenHostCall
-from sandbox.agents.task_context import TaskContext
+from sandbox.agents.task_context import TaskContext, canonical_with_files
 from sandbox.agents.unsent_calls import UnsentCalls
 from sandbox.call_report import CallReport
 from sandbox.capabilities.base import WaitTerms
 from sandbox.capabilities.inference.ask_model import AskModel
-from sandbox.errors import ActFailed, FaultCode
+from sandbox.errors import ActFailed, FaultCode, PortRefused
+from sandbox.formats import sent_files
+from sandbox.formats.sent_files import SentFile
 from sandbox.gate import Ask
 from sandbox.rules.approvals import (
     DECISION,
@@ -62,6 +65,8 @@ class ApprovalRequests:
         await self._require_displayable(question, state.exit)
         if isinstance(step.request.call, AskModel):
             question = await self._with_whole_prompt(question, step.request.call)
+        elif files := sent_files.files_in(question.request.decode()):
+            question = await self._with_files(question, step, files)
         if self._context.agent.is_native or is_decision:
             # The request belongs to this call's number, which no other call may get after a crash.
             await self._context.store_earlier_answers()
@@ -114,10 +119,36 @@ class ApprovalRequests:
         """Attach the text of a prompt that `question` only summarizes, unless it has a secret."""
         is_long = bool(call.shown)
         whole = await trio.to_thread.run_sync(call.unabridged) if is_long else call.unabridged()
-        secrets = self._context.ports.secrets
-        if whole and secrets and await secrets.leaks(self._task.agent, whole, are_sent=False):
+        if whole and await self._has_secret(whole):
             return question
         return replace(question, unabridged=whole)
+
+    async def _with_files(self, question: Question, step: Ask, files: list[SentFile]) -> Question:
+        """Attach the inline contents that `question` only names, unless they have a secret.
+
+        The agent wrote the other references itself. Raises ActFailed unless the task holds their
+        content and it has their size, because the request states that size as a fact.
+        """
+        with self._agent_context.share:
+            _, inline = canonical_with_files(step.request, step.verdict.target)
+        for file in files:
+            if len(inline.get(file.cid, b"")) != file.size_bytes and not self._holds(file):
+                why = f"the task has no such file: {file.cid}, of {file.size_bytes} bytes"
+                raise ActFailed(FaultCode.INVALID, why)
+        if not inline or await self._has_secret(b"".join(inline.values())):
+            return question
+        return replace(question, unabridged=sent_files.pack(inline))
+
+    async def _has_secret(self, data: bytes) -> bool:
+        secrets = self._context.ports.secrets
+        return bool(secrets and await secrets.leaks(self._task.agent, data, are_sent=False))
+
+    def _holds(self, file: SentFile) -> bool:
+        if (blobs := self._context.ports.blobs) is not None:
+            with suppress(PortRefused):
+                end = blobs.read_held(self._task.id, file.cid, offset=file.size_bytes - 1, count=2)
+                return len(end) == 1
+        return False
 
     async def _require_displayable(self, question: Question, exit: Egress) -> None:
         """Raise ActFailed if an approval request is too long to display, or contains a secret.
@@ -131,10 +162,7 @@ class ApprovalRequests:
                 f"{SHOWN_BYTES_MAX}"
             )
             raise ActFailed(FaultCode.INVALID, why + (remedy(exit) if question.objection else ""))
-        secrets = self._context.ports.secrets
-        if secrets and await secrets.leaks(
-            question.subject.agent, question.request, are_sent=False
-        ):
+        if await self._has_secret(question.request):
             # Approval requests are displayed, stored, and sent to operators on other nodes.
             raise ActFailed(
                 FaultCode.NOT_ALLOWED, "the request contains one of this node's secrets"

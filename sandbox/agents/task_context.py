@@ -26,13 +26,20 @@ from sandbox.capabilities.base import CLIENT_LEFT, NeedApproval, NodeState, Rule
 from sandbox.capabilities.decisions import Decide
 from sandbox.capabilities.labels import gets_offers
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
-from sandbox.formats import guest_json, json_cbor
+from sandbox.formats import guest_json, json_cbor, sent_files
 from sandbox.formats.plain_text import truncate
 from sandbox.gate import Request, holds
 from sandbox.hostcall import Call, WaitingClient
 from sandbox.pacing import alarm
 from sandbox.ports import Grants, TaskRun
-from sandbox.rules.approvals import DECISION, Question, Subject, digest_of, nonce_of
+from sandbox.rules.approvals import (
+    DECISION,
+    SHOWN_BYTES_MAX,
+    Question,
+    Subject,
+    digest_of,
+    nonce_of,
+)
 from sandbox.rules.budget import Account, Cost, room
 from sandbox.rules.labels import Egress, Label
 from sandbox.rules.permissions import Permissions
@@ -524,6 +531,12 @@ def canonical(request: Request, target: str) -> bytes:
     The result contains the agent's arguments and the resolved `target`, because the name of a peer
     or model may later refer to something else.
     """
+    return canonical_with_files(request, target)[0]
+
+
+def canonical_with_files(request: Request, target: str) -> tuple[bytes, dict[str, bytes]]:
+    """Return `canonical`, and the contents that it names by CID because they do not fit."""
+    name = request.function.name
     arguments = request.call.shown_arguments or [
         guest_json.write(json_cbor.loads(argument)) if isinstance(argument, bytes) else argument
         for argument in request.arguments
@@ -531,7 +544,11 @@ def canonical(request: Request, target: str) -> bytes:
     resolved = {"at": target}
     if question := request.call.shown_question:
         resolved["question"] = truncate(question, QUESTION_CHARS_MAX)
-    return guest_json.write([request.function.name, *arguments, resolved]).encode()
+    whole = guest_json.write([name, *arguments, resolved]).encode()
+    if len(whole) <= SHOWN_BYTES_MAX:
+        return whole, {}
+    abridged, contents = sent_files.abridge(name, arguments)
+    return guest_json.write([name, *abridged, resolved]).encode() if contents else whole, contents
 
 
 def summary(request: Request) -> str:

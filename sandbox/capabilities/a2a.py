@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, Self, cast
 
-from identity.blobs import SCHEME, blobs_in
+from identity.blobs import SCHEME
 from identity.errors import IdentityError
 from identity.keys import Did
 from identity.trust import TARGET_LENGTH_MAX, Capability, is_tag
@@ -337,10 +337,6 @@ class SendTask(HostCall):
     def listed_in(cls, first: str) -> str:
         return str(AgentAddress.parse(first)) if len(first) <= TARGET_LENGTH_MAX else ""
 
-    @property
-    def has_unseen_content(self) -> bool:
-        return bool(blobs_in(self.parts_json))
-
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:
         if sum("/" in hop for hop in state.chain) + 1 > HOPS_MAX:
             why = f"the task has reached the delegation limit of {HOPS_MAX} agents"
@@ -455,10 +451,6 @@ class ReplyToTask(_SubtaskCall):
     @property
     def target(self) -> str:
         return self.id
-
-    @property
-    def has_unseen_content(self) -> bool:
-        return bool(blobs_in(self.parts_json))
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
         if self.id not in context.sent:

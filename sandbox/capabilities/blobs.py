@@ -30,6 +30,9 @@ class BlobPort(Protocol):
     def read(self, holder: bytes, cid: str, *, offset: int, count: int) -> bytes:
         """Return up to `count` bytes of a blob that `holder` has access to."""
 
+    def read_held(self, holder: bytes, cid: str, *, offset: int, count: int) -> bytes:
+        """Like `read`, but also find the HTTP bodies of the task `holder`."""
+
     async def write(self, task: TaskRun, data: bytes, *, size: int, offset: int) -> str:
         """Store the next chunk of a blob. Return its URL after the last chunk, else ""."""
 

@@ -507,9 +507,8 @@ class Fetch(HostCall):
 
     @property
     def has_unseen_content(self) -> bool:
-        if self.encoding is not None and not self.encoding.is_optional:
-            return self._shown_with_copy() is None
-        return self.request.stored_body is not None
+        is_encoded = self.encoding is not None and not self.encoding.is_optional
+        return is_encoded and self._shown_with_copy() is None
 
     @property
     def shown_arguments(self) -> tuple[str, ...] | None:

@@ -421,7 +421,7 @@ class Question:
         objection: Why the data that the task has read makes approval necessary, or None. It is not
             part of `subject`, because the task may read more while the user is deciding.
         is_public: The task has read no private data, so notifications may quote the request.
-        unabridged: The whole prompt if `request` only summarizes it. It never leaves this node.
+        unabridged: The prompt or files that `request` only summarizes. It never leaves this node.
     """
 
     subject: Subject

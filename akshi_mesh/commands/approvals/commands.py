@@ -3,13 +3,15 @@
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import partial
+from pathlib import Path
 from typing import Annotated, Final, Literal, TextIO
 
 import click
 
 from akshi_mesh.api.code_review import CodeReview
 from akshi_mesh.cli import output
-from akshi_mesh.cli.code_review import FileOption, print_file, print_review
+from akshi_mesh.cli.code_review import print_file, print_review
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.shortened import note_shortened, same_command
@@ -111,7 +113,19 @@ def _note_unbound_rules(session: Session, agent: str | None) -> None:
                     output.hint(f"to review them: akshi-node agents labels {spec.name}")
 
 
-def show(session: Session, id: Annotated[str, Argument("ID")], *, file: FileOption = None) -> None:
+def show(
+    session: Session,
+    id: Annotated[str, Argument("ID")],
+    *,
+    file: Annotated[
+        str | None,
+        Option(metavar="FILE", help="Show one packaged file in full, or choose one for --output."),
+    ] = None,
+    destination: Annotated[
+        Path | None,
+        Option("--output", metavar="PATH", help="Save the file of that number that a call sends."),
+    ] = None,
+) -> None:
     """Show an approval request, by its id or its start.
 
     For a deployment, also show how its code differs from the running version.
@@ -120,6 +134,9 @@ def show(session: Session, id: Annotated[str, Argument("ID")], *, file: FileOpti
     """
     from akshi_mesh.features.deploy.operations import review
 
+    if destination is not None:
+        _save_file(session, session.call(operations.show, id), file or "1", destination)
+        return
     if file is not None:
         print_file(
             lambda at: session.call(review, id, file=file, offset=at), as_json=session.as_json
@@ -135,6 +152,25 @@ def show(session: Session, id: Annotated[str, Argument("ID")], *, file: FileOpti
         output.print_json({**info, "code": code} if code else info)
     else:
         _print_approval(info, code)
+
+
+def _save_file(session: Session, info: ApprovalInfo, number: str, destination: Path) -> None:
+    from identity.files import replacing
+
+    files = {str(place): file for place, file in enumerate(info.get("files", ()), 1)}
+    request_id = _qualified_id(info)
+    if number not in files:
+        why = f"{info['id']} has no file {number}"
+        raise UsageError(why, hint=f"akshi-node approvals show {request_id}")
+    read = partial(session.call, operations.read_file, request_id, int(number))
+    try:
+        with replacing(destination, must_be_new=True) as out:
+            while piece := read(offset=out.tell()):
+                out.write(piece)
+    except OSError as failure:
+        raise UsageError(f"could not write {destination}: {failure.strerror}") from failure
+    saved = {**files[number], "file": str(destination)}
+    session.answer(saved, text=f"saved {destination} ({human.size(files[number]['size_bytes'])})")
 
 
 def _print_approval(info: ApprovalInfo, code: CodeReview | None = None) -> None:

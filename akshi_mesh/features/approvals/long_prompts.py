@@ -1,7 +1,8 @@
 """Keep the whole text of a prompt that is too long for its approval request.
 
 The request contains only the prompt's size, its hash and two excerpts, because requests are sent to
-other nodes. The text stays on this node, in a file that is deleted when the request closes.
+other nodes. The text stays on this node, in a file that is deleted when the request closes. The
+large contents of another call are kept in the same way; see `files.py`.
 """
 
 import hashlib
@@ -66,6 +67,10 @@ class PromptFiles:
         with (self.folder / approval_id).open("rb") as file:
             file.seek(offset)
             return file.read(PIECE_BYTES)
+
+    def read_whole(self, approval_id: str) -> bytes:
+        """Return all that is kept for a request. Raises OSError."""
+        return (self.folder / approval_id).read_bytes()
 
     def remove(self, approval_id: str) -> None:
         with suppress(OSError):

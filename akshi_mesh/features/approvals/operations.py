@@ -67,6 +67,15 @@ class ObjectionInfo(TypedDict):
     stores: list[str]
 
 
+class ApprovalFile(TypedDict):
+    """A file that a call would send. The agent chose `name` and `media_type`, if any."""
+
+    name: str
+    media_type: str
+    size_bytes: int
+    sha256: str
+
+
 class ApprovalInfo(TypedDict):
     """An agent's request for a user to approve one of its calls.
 
@@ -81,7 +90,9 @@ class ApprovalInfo(TypedDict):
             must include this hash, so that it cannot apply to a different call.
         request: The call in canonical form. `request_sha256` is its hash.
         is_cut: Whether `request` is truncated, in which case the call can only be denied.
-        omitted_bytes: How much of a long prompt `request` omits. `read_prompt` returns all of it.
+        omitted_bytes: How much of a long prompt `request` omits, or the size of its `files`.
+            `read_prompt` and `read_file` return those.
+        files: The files that `request` only refers to.
         names: The local names of the originating and target nodes, by DID.
         client: The API client that sent the task, or empty.
         schedule: The schedule that started the task, in words. Only its own node knows it.
@@ -115,6 +126,7 @@ class ApprovalInfo(TypedDict):
     request_sha256: str
     is_cut: bool
     omitted_bytes: NotRequired[int]
+    files: NotRequired[list[ApprovalFile]]
     body_sha256: str
     secrets: list[str]
     originator: str
@@ -239,6 +251,15 @@ async def read_prompt(approvals: ApprovalService, id: str, *, offset: int = 0) -
     Check the whole text against the `sha256` in the request.
     """
     return await approvals.views.read_prompt(id, offset)
+
+
+@operations.reads()
+async def read_file(approvals: ApprovalService, id: str, number: int, *, offset: int = 0) -> bytes:
+    """Return a piece of a file that a pending request would send, or empty bytes at its end.
+
+    `number` counts the request's `files` from 1.
+    """
+    return await approvals.views.read_file(id, number, offset)
 
 
 @operations.changes(for_clients=True, urgent=True, timeout_s=300.0)

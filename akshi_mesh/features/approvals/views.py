@@ -13,12 +13,14 @@ from typing import Final
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.features.approvals.files import read_piece
 from akshi_mesh.features.approvals.local import ONLY_THE_OWNER, LocalApprovals
 from akshi_mesh.features.approvals.long_prompts import PromptSummary
 from akshi_mesh.features.approvals.operations import (
     CLOSED_MAX,
     DECISIONS,
     ApprovalAnswered,
+    ApprovalFile,
     ApprovalInfo,
     Decision,
     ObjectionInfo,
@@ -29,8 +31,11 @@ from akshi_mesh.features.approvals.remote import RemoteApproval, RemoteApprovals
 from akshi_mesh.features.approvals.store import LIST_HINT, no_approval
 from identity.errors import Malformed
 from identity.keys import Did
+from sandbox.capabilities.blobs import BlobPort
 from sandbox.errors import SandboxError
 from sandbox.formats.hints import run_on
+from sandbox.formats.sent_files import SentFile, files_in
+from sandbox.formats.stored_body import OBJECT_BYTES_MAX
 from sandbox.rules.approvals import DEPLOYMENT, HASH_BYTES, Approval, ApprovalState, Subject, Vote
 from sandbox.rules.objections import Objection
 from sandbox.rules.permissions import claimed_hops
@@ -58,6 +63,7 @@ class ApprovalViews:
     client_of: Callable[[bytes], str]  # returns the client that sent a task, or ""
     redact: Callable[[str], str] = lambda text: text  # removes the node's secrets
     schedule_of: Callable[[bytes], str] = lambda _task_id: ""  # describes a scheduled task
+    blobs: Callable[[], BlobPort | None] = lambda: None
 
     def find(self, id: str) -> ApprovalInfo:
         """Return the request with this id or id prefix.
@@ -149,6 +155,27 @@ class ApprovalViews:
             "pending, and never if it contains a secret"
         )
 
+    async def read_file(self, id: str, number: int, offset: int) -> bytes:
+        """Return the chunk at `offset` of a file that a pending request refers to.
+
+        Raises:
+            BadRequest: The id is malformed, or the offset is out of range.
+            NotFound: There is no such request, or this node does not have the file.
+        """
+        node, full_id = self._resolve(id)
+        if node != self.me.public_key:
+            raise NotFound(
+                f"the file is only on {self.name_of(node)}",
+                hint=f"{run_on(self.name_of(node))} akshi-node approvals show {full_id}",
+            )
+        if not 0 <= offset <= OBJECT_BYTES_MAX:
+            raise BadRequest(f"expected an offset from 0 to {OBJECT_BYTES_MAX} bytes")
+        if (row := self.approvals.table.get(full_id)) is None:
+            raise no_approval(id)
+        return await read_piece(
+            row, number, offset, kept=self.approvals.prompts, blobs=self.blobs()
+        )
+
     def _resolve(self, text: str) -> tuple[bytes, str]:
         """Resolve `PREFIX` or `NODE/PREFIX` to the requesting node's key and the full id.
 
@@ -221,6 +248,8 @@ class ApprovalViews:
         # secrets out of a request, unless it is older than the secret or comes from another node.
         request = self.redact(row.shown.decode(errors="replace"))
         summary = PromptSummary.of(request)
+        files = files_in(request)
+        omitted_bytes = summary.omitted_bytes if summary else sum(file.size_bytes for file in files)
         return {
             "id": row.id,
             "node": str(Did(node)),
@@ -245,7 +274,8 @@ class ApprovalViews:
             "request_bytes": row.request_bytes,
             "request_sha256": subject.request_hash.hex(),
             "is_cut": row.is_cut,
-            "omitted_bytes": summary.omitted_bytes if summary else 0,
+            "omitted_bytes": omitted_bytes,
+            "files": list(map(_file_info, files)),
             "body_sha256": subject.body_hash.hex(),
             "secrets": list(subject.secret_names),
             "originator": subject.originator,
@@ -293,6 +323,15 @@ def _capability_of(subject: Subject) -> str:
     if subject.is_deployment:
         return DEPLOYMENT
     return DECISIONS if subject.is_decision else subject.capability.value
+
+
+def _file_info(file: SentFile) -> ApprovalFile:
+    return {
+        "name": file.name,
+        "media_type": file.media_type,
+        "size_bytes": file.size_bytes,
+        "sha256": file.sha256,
+    }
 
 
 def _objection_info(objection: Objection) -> ObjectionInfo:

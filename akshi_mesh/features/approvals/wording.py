@@ -2,7 +2,7 @@
 
 Chats, the terminal, the dashboard and notifications all use this description. Users must see
 everything that they approve, so `heading` and `parts` together state every value in the canonical
-request. If a request only summarizes a long prompt, the first part says so.
+request. If a request only summarizes a long prompt or a file, the first part says so.
 """
 
 import json
@@ -27,6 +27,7 @@ from akshi_mesh.features.approvals.reasons import (
     objection_warning,
 )
 from akshi_mesh.presentation.exact import NEWLINE_SIGN, exact, revealed
+from akshi_mesh.presentation.human import plural
 from sandbox.formats.hints import run_on
 from sandbox.hostcall import FUNCTIONS
 from sandbox.rules.objections import Objection
@@ -127,21 +128,37 @@ def describe_request(info: ApprovalInfo) -> Wording:
         with suppress(KeyError):  # a peer's request can be malformed
             phrase = kind.phrase(info, parts)
     if omission := omission_of(info):
-        phrase = phrase._replace(parts=(("not shown", omission), *phrase.parts))
+        phrase = phrase._replace(parts=(("not shown", omission), *_files(info), *phrase.parts))
     is_short = all("\n" not in text and len(text) <= WHOLE_CHARS_MAX for _, text in parts)
     is_whole = function == "journal.append" and info["tier"] != "high" and is_short
     return _wording(info, phrase, is_whole=is_whole)
 
 
 def omission_of(info: ApprovalInfo) -> str:
-    """Say how much of a long prompt the request omits, and how to read it. Empty if nothing."""
+    """Say what the request omits of a prompt or of files, and how to read that. May be empty."""
     if not (omitted_bytes := info.get("omitted_bytes")):
         return ""
-    omitted = f"{omitted_bytes:,} bytes of the prompt"
+    if files := info.get("files"):
+        omitted = f"the content of {plural(len(files), 'file')}"
+        command = f"show {info['id']} --file 1 --output PATH"
+    else:
+        omitted = f"{omitted_bytes:,} bytes of the prompt"
+        command = f"prompt {info['id']}"
     if info["state"] != "pending":
         return omitted
     where = "" if info["name"] == "self" else f"{run_on(info['name'])} "
-    return revealed(f"{omitted}; to read them: {where}akshi-node approvals prompt {info['id']}")
+    verb = "save one" if files else "read them"
+    return revealed(f"{omitted}; to {verb}: {where}akshi-node approvals {command}")
+
+
+def _files(info: ApprovalInfo) -> Iterator[tuple[str, str]]:
+    """Yield what is known of each file. The node's facts come before the agent's words."""
+    for number, file in enumerate(info.get("files", ()), 1):
+        yield f"file {number}", f"{file['size_bytes']:,} bytes"
+        yield f"file {number}, SHA-256", file["sha256"]
+        for fact, value in (("name", file["name"]), ("type", file["media_type"])):
+            if value:
+                yield f"file {number}, {fact}", exact(value)
 
 
 def prompt_parts(text: str) -> Iterator[tuple[str, str]]:

@@ -17,7 +17,14 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.blob.bodies import BlobBodyWriter, TaskBodies
 from akshi_mesh.features.blob.config import BlobsConfig
 from akshi_mesh.features.blob.exchange import BlobExchange, check_size
-from akshi_mesh.features.blob.store import OVERLAP_BYTES, SCHEMA, BlobStore, Upload, give_turn
+from akshi_mesh.features.blob.store import (
+    OVERLAP_BYTES,
+    SCHEMA,
+    TEMPORARY,
+    BlobStore,
+    Upload,
+    give_turn,
+)
 from akshi_mesh.process.containment import contained
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from akshi_mesh.transport.wire import BLOB, ENVELOPE
@@ -146,6 +153,11 @@ class BlobService:
     @refuse_without_storage()
     def read(self, holder: bytes, cid: str, *, offset: int, count: int) -> bytes:
         return self._store.read(self._held(holder, cid), offset=offset, count=count)
+
+    @refuse_without_storage()
+    def read_held(self, holder: bytes, cid: str, *, offset: int, count: int) -> bytes:
+        is_body = self._store.find(holder, TEMPORARY + cid) is not None
+        return self.read(holder, TEMPORARY + cid if is_body else cid, offset=offset, count=count)
 
     async def write(self, task: TaskRun, data: bytes, *, size: int, offset: int) -> str:
         with refuse_without_storage():

@@ -3,8 +3,9 @@
 import base64
 import json
 import re
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -20,6 +21,7 @@ from sandbox.formats.file_names import for_saving
 
 DIFF_LINES_MAX: Final = 2_000
 _NUMBER: Final = re.compile(r"[0-9]{1,16}")
+_BYTES: Final = "application/octet-stream"
 _UNSAFE_START: Final = re.compile(r"^[ .-]+")  # of a hidden file, or of a command's option
 
 Parts = Sequence[Mapping[str, Any]]
@@ -83,24 +85,28 @@ async def file_in(view: View, task_id: str, parts: Parts) -> Response:
     if (number := number_in(view, "part")) >= len(parts):
         raise NotFound("this message has no such file")
     part = parts[number]
-    media = "application/octet-stream"
     if (blob := blob_at(part.get("url"))) is None:
-        response = Response(base64.b64decode(part.get("raw", "")), media_type=media)
-    else:
-        task = bytes.fromhex(task_id)
-        cid = blob.cid
-        # Read one chunk before streaming, so that a failure can still show an error page.
-        first = await view.call(blob_operations.get, task, cid, offset=0)
+        response = Response(base64.b64decode(part.get("raw", "")), media_type=_BYTES)
+        return as_download(response, _name_of(part))
+    read = partial(view.call, blob_operations.get, bytes.fromhex(task_id), blob.cid)
+    return await download(lambda at: read(offset=at), blob.size, _name_of(part))
 
-        async def pieces() -> AsyncGenerator[bytes]:
-            yield first
-            with suppress(ControlError):  # the browser sees that bytes are missing
-                for at in range(PIECE_BYTES, blob.size, PIECE_BYTES):
-                    yield await view.call(blob_operations.get, task, cid, offset=at)
 
-        response = Stream(pieces(), media)
-        response.headers["content-length"] = str(blob.size)
-    return as_download(response, _name_of(part))
+async def download(read: Callable[[int], Awaitable[bytes]], size_bytes: int, name: str) -> Response:
+    """Stream a file to be saved as `name`. `read` returns its piece at an offset."""
+    first = await read(0)  # before streaming, so that a failure can still show an error page
+
+    async def pieces() -> AsyncGenerator[bytes]:
+        yield first
+        offset = len(first)
+        with suppress(ControlError):  # the browser sees that bytes are missing
+            while offset < size_bytes and (piece := await read(offset)):
+                yield piece
+                offset += len(piece)
+
+    response = Stream(pieces(), _BYTES)
+    response.headers["content-length"] = str(size_bytes)
+    return as_download(response, name)
 
 
 def as_download(response: Response, name: str) -> Response:

@@ -14,7 +14,7 @@ from akshi_mesh.http import client
 from akshi_mesh.http.client import Inflate
 from identity.blobs import PIECE_BYTES
 from identity.keys import Did
-from sandbox.capabilities.base import Deny
+from sandbox.capabilities.base import NeedApproval
 from sandbox.capabilities.body_store import chunks_of
 from sandbox.capabilities.http_fetch import Fetch
 from sandbox.errors import FaultCode, MalformedInput, PortRefused
@@ -172,12 +172,10 @@ async def test_an_upload_with_a_secret_across_chunks_is_not_sent(node, fetcher_f
     assert server.requests[0].endswith(b"\r\n\r\n" + data)
 
 
-def test_tainted_task_cannot_upload_unreviewable_stored_body():
+def test_tainted_task_needs_approval_to_upload_a_stored_body():
     agent = allowing(endpoints=(EndpointRule.parse("example.org"),))
     call = Fetch.read({"url": "https://example.org/", "method": "PUT", "stored_body": f"{CID}/9"})
-    denied = verdict(call, agent)
-    assert isinstance(denied, Deny)
-    assert denied.code is FaultCode.INVALID
+    assert isinstance(verdict(call, agent), NeedApproval)
     assert "http_fetch.body" in call.risk_fields
 
 

@@ -145,11 +145,11 @@ def test_pool_address_requires_a_valid_tag(text):
 
 
 @pytest.mark.parametrize("to", ["friend/reader", SENT])
-def test_part_too_large_to_show_is_denied_when_approval_is_required(to):
+def test_large_part_waits_for_approval_like_a_small_one(to):
     asking = spec(approval={Capability.A2A: ApprovalRule("always")})
     small, large = (asked(0, "a2a.send", (to, parts)) for parts in (PARTS, LARGE))
     assert isinstance(decide(asking, small, STATE), NeedApproval)
-    assert "cannot be shown for review" in decide(asking, large, STATE).reason
+    assert isinstance(decide(asking, large, STATE), NeedApproval)
     assert isinstance(decide(spec(), large, STATE), Allow)
     assert large.call.target == to
 

@@ -10,7 +10,7 @@ import trio
 from starlette.responses import PlainTextResponse, Response
 
 from akshi_mesh.api.code_review import CodeReview
-from akshi_mesh.api.errors import BadRequest, ControlError, Denied
+from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotFound
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.choices import split_identifier
@@ -26,7 +26,7 @@ from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.deploy import operations as deploy_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
-from akshi_mesh.gateways.dashboard.messages import number_in
+from akshi_mesh.gateways.dashboard.messages import download, number_in
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import read_from
 from sandbox.pacing.rate import settle
@@ -369,6 +369,17 @@ async def whole_prompt(view: View) -> Response:
         raise BadRequest(str(mismatch), hint=mismatch.hint) from mismatch
 
 
+async def sent_file(view: View) -> Response:
+    """Download a file that a request would send."""
+    info = await view.call(operations.show, _id(view))
+    files = {str(place): file for place, file in enumerate(info.get("files", ()), 1)}
+    if (number := view.path["number"]) not in files:
+        raise NotFound("this request has no such file")
+    read = partial(view.call, operations.read_file, _id(view), int(number))
+    file = files[number]
+    return await download(lambda at: read(offset=at), file["size_bytes"], file["name"] or "file")
+
+
 def _id(view: View) -> str:
     node = view.path.get("node")
     return f"{node}/{view.path['id']}" if node else view.path["id"]
@@ -379,6 +390,7 @@ ROUTES = (
     Get("/approvals/{id}", approval),
     Get("/approvals/{node}/{id}", approval),
     Get("/approvals/{node}/{id}/prompt", whole_prompt),
+    Get("/approvals/{node}/{id}/files/{number}", sent_file),
     Get("/approvals/{node}/{id}/code", whole_file),
     Post("/approvals/{node}/{id}", answer),
     Post("/approvals/~step", answer_step),
