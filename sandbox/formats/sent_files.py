@@ -41,7 +41,7 @@ class SentFile:
     sha256: str
 
 
-def abridge(function: str, arguments: Sequence[str]) -> tuple[list[str], dict[str, bytes]]:
+def abridge(function: str, arguments: Sequence[Any]) -> tuple[list[Any], dict[str, bytes]]:
     """Replace the large contents in a call's JSON `arguments` with references.
 
     Return the new arguments, and those contents by CID. Other calls are returned as they are.

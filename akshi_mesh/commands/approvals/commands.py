@@ -3,7 +3,6 @@
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Final, Literal, TextIO
 
@@ -162,10 +161,13 @@ def _save_file(session: Session, info: ApprovalInfo, number: str, destination: P
     if number not in files:
         why = f"{info['id']} has no file {number}"
         raise UsageError(why, hint=f"akshi-node approvals show {request_id}")
-    read = partial(session.call, operations.read_file, request_id, int(number))
+
+    def read(offset: int) -> bytes:
+        return session.call(operations.read_file, request_id, int(number), offset=offset)
+
     try:
         with replacing(destination, must_be_new=True) as out:
-            while piece := read(offset=out.tell()):
+            while piece := read(out.tell()):
                 out.write(piece)
     except OSError as failure:
         raise UsageError(f"could not write {destination}: {failure.strerror}") from failure

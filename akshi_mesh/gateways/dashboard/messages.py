@@ -5,7 +5,6 @@ import json
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -88,8 +87,12 @@ async def file_in(view: View, task_id: str, parts: Parts) -> Response:
     if (blob := blob_at(part.get("url"))) is None:
         response = Response(base64.b64decode(part.get("raw", "")), media_type=_BYTES)
         return as_download(response, _name_of(part))
-    read = partial(view.call, blob_operations.get, bytes.fromhex(task_id), blob.cid)
-    return await download(lambda at: read(offset=at), blob.size, _name_of(part))
+    task = bytes.fromhex(task_id)
+    return await download(
+        lambda at: view.call(blob_operations.get, task, blob.cid, offset=at),
+        blob.size,
+        _name_of(part),
+    )
 
 
 async def download(read: Callable[[int], Awaitable[bytes]], size_bytes: int, name: str) -> Response:

@@ -375,9 +375,11 @@ async def sent_file(view: View) -> Response:
     files = {str(place): file for place, file in enumerate(info.get("files", ()), 1)}
     if (number := view.path["number"]) not in files:
         raise NotFound("this request has no such file")
-    read = partial(view.call, operations.read_file, _id(view), int(number))
-    file = files[number]
-    return await download(lambda at: read(offset=at), file["size_bytes"], file["name"] or "file")
+    return await download(
+        lambda at: view.call(operations.read_file, _id(view), int(number), offset=at),
+        files[number]["size_bytes"],
+        files[number]["name"] or "file",
+    )
 
 
 def _id(view: View) -> str:
