@@ -234,13 +234,13 @@ class TaskContext:
         return exit.offer in port.unused(self.task.id, exit.offer.purpose)
 
     def _is_asked(self, number: int) -> bool:
-        """Return whether host call `number` requested approval before the configuration changed.
+        """Return whether host call `number` has requested approval, whatever the rules say now.
 
         Always False unless the call has been checkpointed while waiting.
         """
         call = self.calls.get(number)
         approvals = self.ports.approvals
-        if call is None or not call.is_marked or approvals is None or self.newer is None:
+        if call is None or not call.is_marked or approvals is None:
             return False
         return approvals.has_asked(self.task.id, number)
 

@@ -523,6 +523,7 @@ def _stopped_agents(_database: Database) -> None:
 
 def _release_0_13(database: Database) -> None:
     """Format 38: the tables of release 0.13."""
+    _add_columns(database, "approvals", "stamp TEXT NOT NULL DEFAULT ''")
     # Any message ID that an earlier release stored may be one that a caller chose.
     _add_columns(database, "tasks_sent", "has_auto_id INTEGER NOT NULL DEFAULT 0")
 

@@ -3,7 +3,6 @@
 The tests use the real gate and approval service, and act as the operator.
 """
 
-import itertools
 import json
 from dataclasses import replace
 from pathlib import Path
@@ -15,91 +14,14 @@ import trio.testing
 
 from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
-from sandbox.agent_spec import AgentSpec
-from sandbox.agents.attempt import Attempt
 from sandbox.errors import ApprovalClosed, Fault, FaultCode
-from sandbox.hostcall import Call
-from sandbox.ports import TaskRun
-from sandbox.rules.approvals import PENDING_PER_AGENT_MAX, Approval, ApprovalRule, ApprovalState
-from tests.akshi_mesh.features.approvals.local_world import ME, World
+from sandbox.rules.approvals import PENDING_PER_AGENT_MAX, ApprovalRule, ApprovalState
 from tests.akshi_mesh.features.secrets.world import VALUE, new_home
 from tests.akshi_mesh.features.secrets.world import World as SecretWorld
-from tests.sandbox.fakes import FRIEND, NOW_MS, PARTS, FakeNode, spec, task
+from tests.attacks.approval_setup import ALWAYS, APPEND, ApprovalSetup, Guest
+from tests.sandbox.fakes import FRIEND, NOW_MS, PARTS, spec, task
 
-APPEND = ("journal.append", "tag", "text")
-ALWAYS = {Capability.JOURNAL: ApprovalRule("always"), Capability.A2A: ApprovalRule("always")}
-HERE = str(ME.did)
 pytestmark = pytest.mark.usefixtures("no_cpu_throttling")
-
-
-class ApprovalSetup:
-    """One node with approvals, and guests that make calls."""
-
-    def __init__(self, nursery: trio.Nursery) -> None:
-        self.nursery = nursery
-        self.node = FakeNode()
-        self.world = World(wall_ms=NOW_MS)
-        self.approvals = self.world.approvals()
-
-    def restart(self) -> None:
-        """Simulate a restart: the store is kept, and in-memory call state is lost."""
-        self.approvals = self.world.approvals()
-
-    def guest(self, agent: AgentSpec | None = None, run: TaskRun | None = None) -> Guest:
-        host_context = self.node.host_context()
-        host_context.ports = replace(host_context.ports, approvals=self.approvals)
-        return Guest(
-            self, Attempt(host_context.agent_context(agent or spec(approval=ALWAYS)), run or task())
-        )
-
-    def pass_ms(self, ms: int) -> None:
-        self.world.pass_ms(ms)
-        self.node.now_ms += ms
-
-    @property
-    def row(self) -> Approval:
-        """The only pending approval request."""
-        (row,) = [row for row in self.approvals.table.open() if row.state is ApprovalState.PENDING]
-        return row
-
-    def say(self, row: Approval, *, approves: bool = True, who: str = HERE) -> Approval:
-        return self.approvals.vote(row.id, who, approves=approves, subject=row.subject.hash)
-
-    @property
-    def staged(self) -> list[str]:
-        return self.node.state.staged
-
-
-class Guest:
-    """Makes calls with consecutive numbers, each in its own trio task."""
-
-    def __init__(self, setup: ApprovalSetup, attempt: Attempt) -> None:
-        self._stage = setup
-        self._attempt = attempt
-        self._numbers = itertools.count()
-        self.answers: list[str | Fault] = []
-        self._scope = trio.CancelScope()  # the scope of the waiting call
-
-    async def call(self, function: str, *arguments: str | int) -> None:
-        """Start a call, and return when it finishes or waits for approval."""
-        self._stage.nursery.start_soon(
-            self._call, Call.of_guest(next(self._numbers), function, arguments)
-        )
-        await trio.testing.wait_all_tasks_blocked()
-
-    async def _call(self, call: Call) -> None:
-        with trio.CancelScope() as self._scope:
-            self.answers.append(await self._attempt.answer(call))
-
-    async def killed(self) -> None:
-        self._scope.cancel()
-        await trio.testing.wait_all_tasks_blocked()
-
-    @property
-    def fault(self) -> Fault:
-        fault = self.answers[-1]
-        assert isinstance(fault, Fault)
-        return fault
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@
 
 A request is stored before an operator sees it, and a decision is fsynced before an agent acts on
 it. Cancelling a waiting call leaves its row in place, so after a restart the same call finds its
-request again, whether pending or decided.
+request again, whether pending or decided, and also after an upgrade (`carrying.py`).
 
 Only a few requests per agent are shown at a time. The rest wait in a `QuestionQueue`.
 """
@@ -19,13 +19,14 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.features.approvals import queue, quotas
+from akshi_mesh.features.approvals import carrying, queue, quotas
 from akshi_mesh.features.approvals.long_prompts import PromptFiles
 from akshi_mesh.features.approvals.reasons import MAY_REPEAT, why_of
 from akshi_mesh.features.approvals.store import THROTTLE_MS, ApprovalStore, no_approval
 from akshi_mesh.process.machine_clock import settled
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import (
     ApprovalClosed,
@@ -89,12 +90,15 @@ class LocalApprovals:
     is_owner: Callable[[str], bool] = lambda _: False  # this node, or a device that votes for it
     prompts: PromptFiles | None = None  # stores the prompts that requests only summarize
     may_have_run: Callable[[bytes], bool] = lambda _: False  # whether a restore paused a task
+    spec_of: Callable[[str], AgentSpec | None] = lambda _: None  # an agent's current settings
 
     def __post_init__(self) -> None:
         self.table = ApprovalStore(self.database)
         self.queue = queue.QuestionQueue(self.database)
         self._waiting: dict[str, trio.Event] = {}
         self._queued: dict[bytes, trio.Event] = {}  # by nonce
+        # For each open request that was carried over, the subject hash that its call has now.
+        self._carried: dict[str, bytes] = {}
         self._changed = Signal()
         self._listeners: list[Callable[[Approval], object]] = []
         self._unreported: set[str] = set()  # ids that `run` has yet to report to the listeners
@@ -228,6 +232,8 @@ class LocalApprovals:
             if _is_ahead(row, self.clock.ms()):
                 why = f"approval_timeout: {CLOCK_CORRECTED}"
                 raise PortRefused(FaultCode.APPROVAL_TIMEOUT, why)
+            if subject == self._carried.get(approval):
+                subject = row.subject.hash
             try:
                 used = row.used(subject=subject, now_ms=max(now_ms, self.clock.ms()))
             except ApprovalClosed as closed:
@@ -339,6 +345,8 @@ class LocalApprovals:
             about = row.subject.hash if subject is None else subject
             # Discard votes from former operators.
             row = row.counting(self.entitled)
+            agent = self.spec_of(row.subject.agent)
+            row = carrying.with_current_quorum(row, agent)
             self._refuse_duplicate_owner_vote(row, operator, approves=approves)
             after = row.voted(
                 operator, approves=approves, subject=about, now_ms=self.clock.ms(), note=note
@@ -346,6 +354,8 @@ class LocalApprovals:
             if scope:
                 after = replace(after, always=bounded(scope))
             kept = self._keep(after)
+            if after.state is ApprovalState.APPROVED:
+                self.table.stamp(id, carrying.stamp_of(agent))
             if after.subject.is_decision and after.state is ApprovalState.APPROVED:
                 # The answer is final. It must not expire while the agent is busy or stopped.
                 kept = self._keep(after.used(subject=about, now_ms=after.changed_ms))
@@ -413,6 +423,10 @@ class LocalApprovals:
                 # A replayed call picks up its earlier request, and any decision made since.
                 if last.subject.hash == question.subject.hash:
                     return last.id
+                if carrying.carries_over(last, self.table.stamp_of(last.id), question):
+                    if last.is_open:
+                        self._carried[last.id] = question.subject.hash
+                    return last.id
                 if last.is_open:
                     why = "the call or the configuration has changed"
                     changed.append(self._keep(last.withdrawn(why, now_ms=now_ms)))
@@ -466,6 +480,7 @@ class LocalApprovals:
         for id in list(self._unreported):
             row = self.table.get_if_readable(id)
             if row is not None and row.state is ApprovalState.USED:
+                self._carried.pop(id, None)
                 for listener in self._listeners:
                     listener(row)
             elif row is not None and not row.is_open:
@@ -513,6 +528,8 @@ class LocalApprovals:
         return approval
 
     def _notify(self, approval: Approval) -> None:
+        if not approval.is_open:
+            self._carried.pop(approval.id, None)
         if approval.state is not ApprovalState.PENDING:
             if self.prompts is not None:
                 self.prompts.remove(approval.id)

@@ -340,6 +340,7 @@ def build(node: NodeContext) -> ApprovalService:
 
     node.task_erased.append(erase)
     service.local.may_have_run = may_have_run
+    service.local.spec_of = node.agents.get
     service.views.redact = node.cleaned
     service.views.blobs = lambda: node.ports.blobs
     service.views.schedule_of = lambda task_id: node.schedule.describe_run(task_id)

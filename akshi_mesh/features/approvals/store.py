@@ -27,7 +27,8 @@ CREATE TABLE IF NOT EXISTS approvals (
     is_open INTEGER NOT NULL,
     expires_ms INTEGER NOT NULL,
     changed_ms INTEGER NOT NULL,
-    record BLOB NOT NULL
+    record BLOB NOT NULL,
+    stamp TEXT NOT NULL DEFAULT ''
 ) STRICT, WITHOUT ROWID
 """,
     "CREATE INDEX IF NOT EXISTS approvals_of_call ON approvals (task_id, number, changed_ms)",
@@ -79,6 +80,13 @@ class ApprovalStore:
                 approval.encode(),
             ),
         )
+
+    def stamp(self, id: str, stamp: str) -> None:
+        """Store the stamp of an approved request (see `carrying.py`), until its next `save`."""
+        self._database.execute("UPDATE approvals SET stamp = ? WHERE id = ?", (stamp, id))
+
+    def stamp_of(self, id: str) -> str:
+        return str(self._database.value("SELECT stamp FROM approvals WHERE id = ?", (id,)))
 
     def get(self, id: str) -> Approval | None:
         """Return the request `id`, or None.
