@@ -3,7 +3,7 @@
 Its assistant has a skill, an ordinary and a private fact, reminders, and a watcher whose last
 result is an unread post. A Telegram chat is paired, and an answer waits in its outbox. A task from
 that chat has set a reminder, and now waits for approval. The recorder and test_assistant_home.py
-both use this module.
+both use this module. The recorder calls the tools by their names since 0.12.
 """
 
 import json
@@ -103,11 +103,11 @@ def _fill_memory_and_schedules(node, work):
     """The private fact comes last, because it makes every later conversation private."""
     lines = (
         call("remember", fact=ORDINARY_FACT),
-        call("schedule", text=REMINDER, when="in 2 days"),
-        call("schedule", text="Take out the bins", when="cron 0 19 29 2 *", timezone="Asia/Tokyo"),
+        call("set_reminder", text=REMINDER, when="in 2 days"),
+        call("set_reminder", text="Take out the bins", when="cron 0 19 29 2 *"),
     )
     node.command("task", "send", "self/assistant", "\n".join(lines), "--conversation", "plans")
-    watch = call("schedule", text=WATCHED, when="every 30d", kind="watch")
+    watch = call("watch", task=WATCHED, how_often="every 30d", news_only=False)
     _ask_and_approve(node, watch, "--conversation", "prices")
     (watcher,) = [row for row in node.post("schedule_list") if row["kind"] == "watch"]
     node.answer(node.post("schedule_run", agent=f"assistant/{watcher['name']}")["task"])
@@ -133,7 +133,7 @@ def _chat_during_outage(node, telegram):
     phone.send(f"say {UNSENT}")
     wait_for(lambda: node.post("channels_list")[0]["unsent"] == 1)
     lines = (
-        call("schedule", text=REMINDER_OF_WAITING_TASK, when="in 20 days"),
+        call("set_reminder", text=REMINDER_OF_WAITING_TASK, when="in 20 days"),
         call("remember", fact=WAITING_FACT),
         "say Both are done.",
     )

@@ -123,6 +123,15 @@ def unpack_home(commit, home, archive_name="home.tar.xz", *, below="."):
         file.write_bytes(data)
 
 
+def has_all_of(now, then):
+    """Return whether two JSON values are equal, apart from keys that only `now` has."""
+    if isinstance(then, dict) and isinstance(now, dict):
+        return all(key in now and has_all_of(now[key], then[key]) for key in then)
+    if isinstance(then, list) and isinstance(now, list):
+        return len(now) == len(then) and all(map(has_all_of, now, then, strict=False))
+    return now == then
+
+
 def wait_for(find):
     """Return the first result of `find` that is true."""
     start_s = time.monotonic()
@@ -241,6 +250,18 @@ class Node:
     def approve(self, question):
         decided = {"ids": [question["id"]], "hashes": [question["hash"]], "decision": "approve"}
         self.post("approvals_answer", **decided)
+
+    def answer_without_new_request(self, question):
+        """Return the answer of the task that asked `question`, which must not ask again."""
+        task_id = question["task_id"]
+
+        def is_final():
+            for other in self.post("approvals_list", state="pending"):
+                assert other["task_id"] != task_id or other["id"] == question["id"], other
+            return self.post("task_get", task_id=task_id)["final"]
+
+        wait_for(is_final)
+        return self.answer(task_id)
 
     def texts(self, journal):
         return [

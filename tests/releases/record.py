@@ -15,6 +15,7 @@
     application.tar.xz, application.json  since 0.9.0, the homes of application_home.py
     records.tar.xz, records.json          since 0.10.0, the homes of records_home.py
     settings.tar.xz, settings.json        for 0.11.0, the homes of settings_home.py
+    sites.tar.xz, sites.json              since 0.12.0, the homes of sites_home.py
 
 With one of these names as a flag, such as `--devices`, only its two files are written. With
 `--home`, all other files are written. With `--database`, only node.db is kept, as
@@ -42,6 +43,7 @@ from tests.releases import (
     everyday_home,
     records_home,
     settings_home,
+    sites_home,
 )
 from tests.releases.nodes import (
     FIXTURES,
@@ -266,7 +268,7 @@ def live(work, commit, *, with_python):
 def _anonymous(member):
     is_left_out = (
         re.match(
-            r"\.(/(home|desktop|laptop|server|replaced|guest|office|van))?/(cache|run)/",
+            r"\.(/(home|desktop|laptop|server|replaced|guest|office|van|hq|depot))?/(cache|run)/",
             member.name,
         )
         or "reserve" in member.name
@@ -380,6 +382,17 @@ def record_settings(work, commit):
             archive.add(work / name, f"./{name}", filter=_anonymous)
 
 
+def record_sites(work, commit):
+    work.mkdir()
+    (FIXTURES / commit).mkdir(exist_ok=True)
+    facts = sites_home.populate(work, commit) | {"ended_ms": time.time_ns() // 1_000_000}
+    (FIXTURES / commit / sites_home.FACTS).write_text(json.dumps(facts, indent=1) + "\n")
+    drop_runtime(work / "hq", commit)
+    with tarfile.open(FIXTURES / commit / sites_home.ARCHIVE, "w:xz") as archive:
+        for name in sites_home.FOLDERS:
+            archive.add(work / name, f"./{name}", filter=_anonymous)
+
+
 def main(commit, *flags):
     # Avoid the user's own temporary directory, whose path would end up in the fixtures.
     with tempfile.TemporaryDirectory(prefix="akshi-", dir="/tmp") as work:
@@ -403,6 +416,9 @@ def main(commit, *flags):
             record_records(Path(work, "records"), commit)
         if flags in ((), ("--settings",)) and VERSIONS[commit] == "0.11.0":
             record_settings(Path(work, "settings"), commit)
+        has_trees = (installed(commit) / "docs/spec/trees.md").exists()
+        if flags in ((), ("--sites",)) and has_trees:
+            record_sites(Path(work, "sites"), commit)
         if flags in ((), ("--home",), ("--database",)):
             alice, facts = live(Path(work), commit, with_python="--database" not in flags)
             record_database(alice)

@@ -30,6 +30,7 @@ from tests.releases.nodes import (
     FIXTURES,
     RELEASES,
     ROOT,
+    VERSIONS,
     Node,
     oldest_and_newest,
     unpack_home,
@@ -61,8 +62,10 @@ def as_before(now, then):
     return now
 
 
-def check_past(node, facts):
+def check_past(node, release):
     """Compare the node's responses with the release's recorded responses."""
+    facts = facts_of(release)
+    is_before_0_12 = list(VERSIONS).index(release) < list(VERSIONS).index("d35eab6d8")
     for recorded_route in facts["answers"]:
         route = RENAMED.get(recorded_route, recorded_route)
         then = facts["answers"][recorded_route]
@@ -77,7 +80,7 @@ def check_past(node, facts):
             then = [
                 {key: member[key] for key in ("did", "name", "tags", "state")} for member in then
             ]
-        if route == "deploy_rights":  # the migration writes out the ceiling that a rule had
+        if route == "deploy_rights" and is_before_0_12:  # the migration writes out the ceiling
             then = [rule | {"limits": OLD_CEILING} for rule in then]
         assert as_before(now, then) == then, route
     assert node.texts("clerk") == ["of alice's clerk", "of bob's clerk"]
@@ -105,6 +108,16 @@ def check_package_and_parked_task(node, facts):
     assert node.command("task", "reply", facts["parked"], "Oslo") == "rain in Oslo"
 
 
+def waiting_request(node, task_id, release):
+    """Return the request to pay the grocer that `release` left, or the one that replaces it."""
+    ended_ms = facts_of(release)["ended_ms"]
+    if release == "c7dbeb3":  # its request has the guest's raw JSON, so the task asks again at once
+        wait_for(lambda: node.question(task_id, "grocer")["asked_ms"] > ended_ms)
+    else:
+        assert node.question(task_id, "grocer")["asked_ms"] < ended_ms
+    return node.question(task_id, "grocer")
+
+
 @pytest.mark.parametrize("release", RELEASES)
 def test_old_home_opens_intact_and_its_tasks_continue(release, tmp_path):
     facts = facts_of(release)
@@ -113,10 +126,11 @@ def test_old_home_opens_intact_and_its_tasks_continue(release, tmp_path):
     belongings.write_folders(tmp_path)
     with node.running():
         assert (node.home / "format").read_text() == f"{HOME_FORMAT}\n"
-        check_past(node, facts)
+        check_past(node, release)
         for task_id in facts["unfinished"].values():
-            wait_for(lambda: pay_the_grocer(node, task_id))  # noqa: B023
-            assert '"code"' not in node.answer(task_id)
+            question = waiting_request(node, task_id, release)
+            node.approve(question)
+            assert '"code"' not in node.answer_without_new_request(question)
         ledger = {row["account"]: row["micros"] for row in node.post("spend_show")["ledger"]}
         assert ledger["baker"] == ledger["grocer"] == 300_000 * len(facts["unfinished"])
         assert node.texts("clerk").count("once") == 1
@@ -170,16 +184,6 @@ def check_labels_and_browser(node, then):
     assert "shop" in str(node.post("agents_task_label", task_id=reading))
 
 
-def pay_the_grocer(node, task_id):
-    """Approve a task's pending request. The old release's request may be repeated."""
-    for question in node.post("approvals_list", state="pending"):
-        if question["task_id"] == task_id:
-            assert question["payee"] == "grocer"
-            answer = {"ids": [question["id"]], "hashes": [question["hash"]], "decision": "approve"}
-            node.api.post("/v1/approvals_answer", json=answer)
-    return node.post("task_get", task_id=task_id)["final"]
-
-
 @pytest.mark.parametrize("release", BACKUPS)
 def test_backup_from_release_is_restored(release, tmp_path):
     facts = facts_of(release)
@@ -187,7 +191,7 @@ def test_backup_from_release_is_restored(release, tmp_path):
     belongings.write_folders(tmp_path)
     node.with_passphrase("restore", FIXTURES / release / "backup.akshi")
     with node.running():
-        check_past(node, facts)
+        check_past(node, release)
         check_agents(node, facts)
         assert node.post("status")["tasks_held"] == len(facts["unfinished"]) + ("parked" in facts)
 

@@ -18,7 +18,7 @@ from tests import readme
 from tests.akshi_mesh.features.mcp import official
 from tests.brokers import needs_broker
 from tests.environments import real_wheels, use_wheels
-from tests.howto import databases_guide, mcp_guide, models_guide, tutorial
+from tests.howto import databases_guide, mcp_guide, models_guide, orders_guide, tutorial
 from tests.howto.elision import Elision
 from tests.howto.model import model
 from tests.howto.page import File, Page, Step
@@ -51,6 +51,7 @@ FROM_SCRATCH = [
     pytest.param("docs/howto/journals.md", marks=LONG),
     "docs/howto/record-queries.md",
     "docs/howto/records.md",
+    pytest.param("docs/howto/sites.md", marks=LONG),
     pytest.param("docs/howto/typed-agents.md", marks=LONG),
     pytest.param("docs/howto/fleet.md", marks=[LONG, needs_broker]),
     pytest.param("llms.txt", marks=[LONG, needs_jail]),
@@ -121,6 +122,12 @@ def test_models_guide(manual, monkeypatch):
 def test_databases_guide(manual, monkeypatch):
     guide = (manual / "docs/howto/databases.md").read_text()
     databases_guide.follow(guide, monkeypatch, ResultsWorkbench)
+
+
+@needs_postgres
+@pytest.mark.job("services")
+def test_orders_guide(manual, monkeypatch):
+    orders_guide.follow(Page.read(manual / "docs/howto/orders.md"), monkeypatch, ResultsWorkbench)
 
 
 def test_tutorial_of_an_application(manual, monkeypatch):

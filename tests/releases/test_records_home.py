@@ -8,7 +8,14 @@ import pytest
 from tests.promises.journal_erasing import files_with
 from tests.releases import records_home
 from tests.releases.copies_home import LISTEN, dialing
-from tests.releases.nodes import FIXTURES, Node, oldest_and_newest, unpack_home, wait_for
+from tests.releases.nodes import (
+    FIXTURES,
+    Node,
+    has_all_of,
+    oldest_and_newest,
+    unpack_home,
+    wait_for,
+)
 from tests.releases.records_home import get, stored, update
 from tests.sandbox.runtimes.native_world import needs_jail
 
@@ -16,15 +23,6 @@ pytestmark = pytest.mark.slow("processes")
 
 RECORDED = [path.parent.name for path in FIXTURES.glob(f"*/{records_home.FACTS}")]
 RELEASES = oldest_and_newest(RECORDED, others=pytest.mark.job("night"))
-
-
-def has_all_of(now, then):
-    """Return whether two JSON values are equal, apart from keys that only `now` has."""
-    if isinstance(then, dict) and isinstance(now, dict):
-        return all(key in now and has_all_of(now[key], then[key]) for key in then)
-    if isinstance(then, list) and isinstance(now, list):
-        return len(now) == len(then) and all(map(has_all_of, now, then, strict=False))
-    return now == then
 
 
 @pytest.fixture(scope="module", params=RELEASES)
