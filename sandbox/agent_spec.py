@@ -290,10 +290,12 @@ class AgentSpec:
     #: Up to {SKILLS_MAX} skills for the agent's card: names, or tables with `name` and optionally
     #: `description`, `id`, and 8 `tags` and `examples` each. Default: from its server's card
     skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)
-    #: [A table](#agentslabels), or `false`, which also keeps [a later
-    #: grant](approvals.md#which-agents-have-labels) from turning labels on. Default: on for a
-    #: built-in agent that uses a model
+    #: [A table](#agentslabels), or `false` for none. Default: [on with
+    #: `inference`](approvals.md#which-agents-have-labels)
     labels: LabelRules | None = field(default=None, metadata=HASHED_IF_SET)
+    #: For a node where nobody may answer: approval requests time out after 5 minutes, and labels
+    #: come with the first private source. A deployment writes `true`.
+    deployed: bool = field(default=False, metadata=NOT_HASHED, kw_only=True)
     #: One word, for users and [packages](../howto/deploy.md). It does not decide what runs.
     version: str = field(default="", metadata=NOT_HASHED)
     has_workers: bool = field(default=False, metadata=NOT_HASHED)  # `workers` was set explicitly

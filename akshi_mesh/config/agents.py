@@ -61,6 +61,7 @@ VARIABLE_KEY: Final = "secret_env_var"
 VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 Variable = Annotated[str, Fits(VARIABLE.fullmatch, "the name of an environment variable")]
 AGENTS_MAX = 64
+DEPLOYED_TIMEOUT_S: Final = 300  # for an approval, on a node where nobody may ever answer
 Timeout = Annotated[int, Between(1, TIMEOUT_S_MAX)]
 
 # TOML key paths of the `AgentSpec` fields whose key differs from the field name.
@@ -235,6 +236,7 @@ def _read_agent(
         endpoints = ()
     section.table("peers").get("allowed", tuple[AgentPattern, ...])  # reports invalid patterns
     named = {Capability.JOURNAL} if section.table("journals").peek("allowed") else set()
+    databases = read_postgres(section, name)
     spec = section.read(
         AgentSpec,
         keys=AGENT_KEYS,
@@ -256,8 +258,8 @@ def _read_agent(
             "decision_quorum": _read_decision(section.table("approval"), voters=voters),
             "spend": _read_spend(section, granted),
             "mcp_servers": _read_mcp_servers(section),
-            "postgres": read_postgres(section, name),
-            "labels": read_labels(section),
+            "postgres": databases,
+            "labels": read_labels(section, databases),
         },
     )
     if server is None:
@@ -562,7 +564,7 @@ class ApprovalTable:
     #: `"medium"` includes high risk.
     when: When = "always"
     #: Without a decision by then, the call fails with `approval-timeout`. Default: `timeout_secs`,
-    #: or else {TIMEOUT_S_DEFAULT}
+    #: or else a day, or 5 minutes with `deployed`
     timeout_s: Timeout | None = None
     #: How many must approve, of this node and `[approval] operators`. One denial refuses the call.
     quorum: int = 1
@@ -575,10 +577,12 @@ def _read_approval(
 ) -> Mapping[Capability, ApprovalRule]:
     """Parse [agents.approval] into an approval rule for each granted capability.
 
-    The result is empty if the agent has no such section.
+    The result is empty if `RULE_DEFAULT` applies to all, since the agent has no such section.
     """
     table = section.table("approval")
-    timeout_s = table.get("timeout_secs", Timeout, TIMEOUT_S_DEFAULT)
+    is_deployed = section.peek("deployed") is True
+    default_s = DEPLOYED_TIMEOUT_S if is_deployed else TIMEOUT_S_DEFAULT
+    timeout_s = table.get("timeout_secs", Timeout, default_s)
     rules: dict[Capability, ApprovalRule] = {}
     default = ApprovalTable(RULE_DEFAULT.when)  # also what removing the last "always" rule leaves
     for capability in Capability:
@@ -593,7 +597,7 @@ def _read_approval(
             rules[capability] = ApprovalRule(written.when, timeout, written.quorum, written.allow)
         elif written != default and written.when != "never":
             table.note(key, why=f"no approval is needed: {key!r} is off")
-    return rules if "approval" in section else {}
+    return rules if "approval" in section or is_deployed else {}
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,7 @@ from tomlkit.container import Container, OutOfOrderTableProxy
 from tomlkit.exceptions import TOMLKitError
 from tomlkit.items import AoT, Array, InlineTable, Item, String, StringType, Table, Trivia
 
+from akshi_mesh.config.labels import default_rules, has_labels
 from akshi_mesh.config.load import DiskFiles, read_config
 from akshi_mesh.config.model import Config
 from akshi_mesh.config.toml_text import KeyPath, decode_text, parse_toml
@@ -58,6 +59,21 @@ class ConfigEdit:
                 return ("agents", number)
         why = f"there is no agent {name[:80]!r} in {self.path.name}"
         raise UsageError(why, hint="akshi-node agents list")
+
+    def labels(self, name: str) -> KeyPath | None:
+        """Return the key path of an agent's [agents.labels], or None if the agent has no labels.
+
+        Labels that it has by default are written first, so that an edit starts from their rules.
+        """
+        agent = self.agent(name)
+        if not has_labels(self.get(agent)):
+            return None
+        key_path = (*agent, "labels")
+        if self.get(key_path) is None:
+            databases = self.get((*agent, "postgres"), [])
+            rules = default_rules(table["name"] for table in databases if "name" in table)
+            self.set(key_path, {"allow": rules} if rules else {})
+        return key_path
 
     def get(self, key_path: KeyPath, default: Any = None) -> Any:
         """Return a copy of the value at `key_path`, or `default`."""

@@ -1,30 +1,58 @@
-"""Parse [agents.labels] in runtime.toml, and check it against each agent's permissions."""
+"""Decide which agents have labels, parse [agents.labels], and check it against their permissions.
+
+A model follows instructions in any text that it reads, so an agent with `inference` has labels
+unless its owner declines. Commands leave that decision to this module.
+"""
 
 import os
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
+from typing import Any
 
 from akshi_mesh.config.section import Section
+from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, mount_name
 from sandbox.builtin import BUILTINS
 from sandbox.rules.labels import LabelRules
+from sandbox.rules.postgres_grants import PostgresGrant
+from sandbox.rules.postgres_labels import use_rule
 
 
-def has_labels(agent: Mapping[str, object]) -> bool:
-    """Return whether the parsed [[agents]] table `agent` has labels, possibly by default."""
-    builtin = BUILTINS.get(str(agent.get("builtin")))
-    return agent.get("labels", builtin is not None and builtin.has_labels) is not False
+def has_labels(agent: Mapping[str, Any]) -> bool:
+    """Return whether the parsed [[agents]] table `agent` has labels, possibly by default.
+
+    A deployed agent has a narrower rule, which depends on the node's secrets. The node writes its
+    labels into the file once they are due (`features/agents/default_labels.py`).
+    """
+    if "labels" in agent:
+        return agent["labels"] is not False
+    if builtin := BUILTINS.get(str(agent.get("builtin"))):
+        return builtin.has_labels
+    granted = agent.get("capabilities")
+    has_model = isinstance(granted, dict) and granted.get(Capability.INFERENCE) is True
+    return has_model and "url" not in agent and not agent.get("deployed")
 
 
-def read_labels(agent: Section) -> LabelRules | None:
+def default_rules(databases: Iterable[str]) -> tuple[str, ...]:
+    """Return the allow rules of an agent that has labels, but no [agents.labels].
+
+    Without its rule, a database would be closed to every task that has read one of its rows.
+    """
+    return tuple(map(use_rule, databases))
+
+
+def read_labels(agent: Section, databases: Collection[PostgresGrant]) -> LabelRules | None:
     """Parse an agent's data flow rules from [agents.labels]. Return None if labels are off."""
-    if not has_labels({key: agent.peek(key) for key in ("labels", "builtin") if key in agent}):
+    keys = ("labels", "builtin", "capabilities", "url", "deployed")
+    if not has_labels({key: agent.peek(key) for key in keys if key in agent}):
         agent.get("labels", bool)  # marks the key as known
         return None
     table = agent.table("labels")
     if "url" in agent:
         why = "an agent with a 'url' has no labels: the node cannot see what its server reads"
         table.wrong(why=why)
+    if "labels" not in agent:
+        return LabelRules(allow=default_rules(grant.name for grant in databases))
     return table.read(LabelRules)
 
 

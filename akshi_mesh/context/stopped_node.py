@@ -117,7 +117,7 @@ def call_offline[ResultT](
     """Run `operation` on the database of a stopped node, and return its result.
 
     The caller holds the lock of `home` if the operation changes anything. `upgrade` is called
-    before such an operation if release 0.11 or older wrote the home.
+    before such an operation if an earlier release wrote the home.
     """
     import trio
 

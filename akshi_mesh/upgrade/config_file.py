@@ -58,23 +58,30 @@ def upgrade_file(
     from akshi_mesh.config.edit import ConfigEdit  # tomlkit is slow to import
 
     edit = ConfigEdit(file)
-    original = file.read_bytes()
     lines = _edit(edit, agents)
     config = edit.check()
     report(lines)
     if not edit.is_changed:
         return FileUpgrade(config, is_changed=False, is_saved=True)
     try:
-        _require_writable(file, config)
-        copy = _keep_copy(home, original)
-        commit(edit)
-    except (OSError, UsageError) as failure:
-        why = failure.strerror if isinstance(failure, OSError) else failure
-        unsaved = f"could not save these changes in {file} ({why})"
+        copy = save(home, edit, config, copy_name=COPY_NAME)
+    except UsageError as failure:
+        unsaved = f"could not save these changes in {file} ({failure})"
         report([f"{unsaved}; the node applies them in memory at each start and reload"])
         return FileUpgrade(config, is_changed=True, is_saved=False)
     report([f"upgraded {file}; the earlier file is kept as {copy}"])
     return FileUpgrade(config, is_changed=True, is_saved=True)
+
+
+def save(home: Home, edit: ConfigEdit, config: Config, *, copy_name: str) -> Path:
+    """Save `edit`, whose result is `config`. Return the earlier file's copy. Raises UsageError."""
+    try:
+        _require_writable(edit.path, config)
+        copy = _keep_copy(home, edit.path.read_bytes(), copy_name)
+        commit(edit)
+    except OSError as failure:
+        raise UsageError(str(failure.strerror)) from failure
+    return copy
 
 
 def has_come_back(home: Home, file: Path) -> bool:
@@ -151,10 +158,10 @@ def _require_writable(file: Path, config: Config) -> None:
         raise UsageError("it is read-only")
 
 
-def _keep_copy(home: Home, data: bytes) -> Path:
+def _keep_copy(home: Home, data: bytes, name: str) -> Path:
     """Store `data` in the home, unless it is there already. No earlier copy is overwritten."""
     for number in count(1):
-        copy = home.path / (COPY_NAME if number == 1 else f"{COPY_NAME}.{number}")
+        copy = home.path / (name if number == 1 else f"{name}.{number}")
         if not copy.exists():
             replace_file(copy, data)
         if copy.read_bytes() == data:

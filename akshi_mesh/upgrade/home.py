@@ -11,6 +11,9 @@ Migrating node.db to format 36 leaves the mark `OLD_HOME`. Then:
 
 If the file is read-only, step 3 is left out, and step 2 is done in memory at each start and reload.
 The record of an agent that no file has, as after a start with the wrong file, waits for that agent.
+
+Migrating to format 38 leaves the mark `UNLABELED_HOME`. `labels.py` then upgrades the files, after
+the steps above, and the mark is deleted.
 """
 
 import tomllib
@@ -33,7 +36,13 @@ from akshi_mesh.upgrade.old_agents import OldAgent
 from identity.files import replace_file
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
-from sync.storage.migrations import clear_kept_defaults, is_old_home
+from sync.storage.migrations import (
+    OLD_HOME,
+    UNLABELED_HOME,
+    clear_kept_defaults,
+    clear_unlabeled_home,
+    has_mark,
+)
 
 _Report = Callable[[Sequence[str]], None]
 
@@ -56,15 +65,16 @@ def upgrade_at_start(
         _print(lines)
         notes.extend(lines)
 
-    if is_old_home(database):
+    if has_mark(database, OLD_HOME):
         _upgrade_data(home, database, [file, *others] if file else others, report)
     else:
         report(record_files.retry_unreadable(home, database))
     upgrade = _upgrade_files(home, database, file, others, report)
+    upgraded = _upgrade_labels(home, database, file, others, report) or (upgrade and upgrade.config)
     _leave_for_restart(home, notes)
-    if upgrade is None:
+    if upgraded is None:
         return config
-    return replace(config, agents=upgrade.config.agents, notes=upgrade.config.notes)
+    return replace(config, agents=upgraded.agents, notes=upgraded.notes)
 
 
 def upgrade_before_command(
@@ -76,9 +86,12 @@ def upgrade_before_command(
         source = read_config().source
         file = Path(source) if source else None
     others = _other_files(home, file, home.last_config())
-    _upgrade_data(home, database, [file, *others] if file else others, _print)
+    if has_mark(database, OLD_HOME):
+        _upgrade_data(home, database, [file, *others] if file else others, _print)
     with suppress(UsageError):
         _upgrade_files(home, database, file, others, _print)
+        if file:
+            _upgrade_labels(home, database, file, others, _print)
 
 
 def reread(home: Home, read_config: Callable[[], Config]) -> Config:
@@ -142,6 +155,24 @@ def _upgrade_files(
     with suppress(StorageUnavailable):  # the next start repeats both steps
         old_agents.mark_upgraded(database, (saved - unsaved) & agents.keys())
     return own
+
+
+def _upgrade_labels(
+    home: Home, database: Database, file: Path | None, others: Sequence[Path], report: _Report
+) -> Config | None:
+    """Upgrade a home with the mark `UNLABELED_HOME`. Return what `file` has, if it was changed."""
+    if not has_mark(database, UNLABELED_HOME):
+        return None
+    from akshi_mesh.upgrade.labels import upgrade_labels  # tomlkit is slow to import
+
+    config = upgrade_labels(home, database, file, report=report) if file else None
+    for other in others:
+        with suppress(UsageError):  # as in `_upgrade_files`
+            load_config(other, home=home.path)
+            upgrade_labels(home, database, other, report=report)
+    with database.transaction(fsync=True):
+        clear_unlabeled_home(database)
+    return config
 
 
 def _agents_to_upgrade(home: Home, database: Database, file: Path) -> dict[str, OldAgent]:

@@ -62,7 +62,7 @@ def record(
             meanings=marks.meanings(name),
             settings=marks.settings_of(name),
             had_edition="edition" in table,
-            is_deployed=_is_deployed(records, name),
+            is_deployed=is_deployed(records, name),
             wasm_features=_features_used(database, marks, name),
         )
         sql = "INSERT OR REPLACE INTO agent_records VALUES (?, 'upgrade', ?)"
@@ -85,7 +85,7 @@ def mark_upgraded(database: Database, names: Collection[str]) -> None:
             database.execute(sql, (name, "upgrade"))
 
 
-def _is_deployed(records: AgentRecords, name: str) -> bool:
+def is_deployed(records: AgentRecords, name: str) -> bool:
     change = records.changes().get(name)
     try:
         return bool(records.deployer(name)[0] or (change and change.deployer))

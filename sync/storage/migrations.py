@@ -42,6 +42,7 @@ DECODED_GZIP: Final = "decoded-gzip"
 SEVEN_FIELDS: Final = "seven-fields"
 # The kind of the row that marks a home of release 0.11 or older, until it has been upgraded.
 OLD_HOME: Final = "before-0.12"
+UNLABELED_HOME: Final = "before-0.13"  # the same for release 0.12 or older
 _FOUND: Final = """
     SELECT t.name, group_concat(c.name, ' ') FROM sqlite_schema t, pragma_table_info(t.name) c
     WHERE t.type = 'table' AND t.name NOT LIKE 'sqlite~_%' ESCAPE '~' GROUP BY t.name"""
@@ -526,6 +527,13 @@ def _release_0_13(database: Database) -> None:
     _add_columns(database, "approvals", "stamp TEXT NOT NULL DEFAULT ''")
     # Any message ID that an earlier release stored may be one that a caller chose.
     _add_columns(database, "tasks_sent", "has_auto_id INTEGER NOT NULL DEFAULT 0")
+    mark_unlabeled_home(database)
+
+
+def mark_unlabeled_home(database: Database) -> None:
+    """Mark the home for `akshi_mesh/upgrade/labels.py`."""
+    database.execute(KEPT_DEFAULTS)
+    database.execute("INSERT OR IGNORE INTO kept_defaults VALUES (?, '')", (UNLABELED_HOME,))
 
 
 def _mark_agents(database: Database, kind: str) -> None:
@@ -591,6 +599,7 @@ STEPS: Final[tuple[Callable[[Database], None], ...]] = (
 )
 FORMAT: Final = len(STEPS)
 OLD_HOME_FORMAT_MAX: Final = STEPS.index(mark_old_home)  # the format of release 0.11
+UNLABELED_HOME_FORMAT_MAX: Final = STEPS.index(_release_0_13)  # and of release 0.12
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format
 # without migrating it. A node of the older release may still be running, and would reject a
 # migrated database.
@@ -620,8 +629,12 @@ def migrate(database: Database, found: int, back_up: Callable[[Path], None] | No
 
 def is_old_home(database: Database) -> bool:
     """Return whether `akshi_mesh/upgrade/` has yet to upgrade the home of this database."""
+    return has_mark(database, OLD_HOME) or has_mark(database, UNLABELED_HOME)
+
+
+def has_mark(database: Database, kind: str) -> bool:
     sql = "SELECT 1 FROM kept_defaults WHERE kind = ?"
-    return database.has_table("kept_defaults") and bool(database.value(sql, (OLD_HOME,)))
+    return database.has_table("kept_defaults") and bool(database.value(sql, (kind,)))
 
 
 def kept_defaults(database: Database) -> list[tuple[str, str]]:
@@ -630,8 +643,12 @@ def kept_defaults(database: Database) -> list[tuple[str, str]]:
 
 
 def clear_kept_defaults(database: Database) -> None:
-    """Delete all marks, after which the home no longer counts as old."""
-    database.execute("DELETE FROM kept_defaults")
+    """Delete `OLD_HOME` and all marks of older releases."""
+    database.execute("DELETE FROM kept_defaults WHERE kind != ?", (UNLABELED_HOME,))
+
+
+def clear_unlabeled_home(database: Database) -> None:
+    database.execute("DELETE FROM kept_defaults WHERE kind = ?", (UNLABELED_HOME,))
 
 
 def never_had_table(database: Database, table: str) -> bool:

@@ -213,7 +213,6 @@ def test_dashboard_adds_assistant_with_tools(directory, visit):
         assistant, python = tomllib.loads(home.process.config.read_text())["agents"][1:]
         assert (assistant["instructions"], python["builtin"]) == (told, "python")
         assert assistant["model"] == page.get_by_label("Model", exact=True).input_value()
-        assert assistant["approval"] == {"timeout_secs": 86_400}
 
         page.goto(f"{home_of(page)}/tools/new?agent=assistant")
         page.get_by_label("Name", exact=True).fill("sums")

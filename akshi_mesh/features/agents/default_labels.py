@@ -1,8 +1,8 @@
-"""Decide when a grant turns labels on for an agent whose owner has made no choice about them.
+"""Decide when a deployed agent gets labels, and when a grant needs the owner's choice about them.
 
-A model follows instructions in any text that it reads, so an agent with `inference` gets labels. A
-deployed agent often runs where nobody answers approval requests. It gets them only once it also has
-something private to leak.
+Any other agent with `inference` has labels by default (`config/labels.py`). A deployed agent often
+runs where nobody answers approval requests. It gets them only once it also has something private to
+leak.
 """
 
 from collections.abc import Collection
@@ -20,14 +20,14 @@ def is_undecided(edit: ConfigEdit, name: str) -> bool:
     return not ("labels" in table or "url" in table or has_labels(table))
 
 
-def needs_labels(spec: AgentSpec, *, is_deployed: bool, secret_hosts: Collection[str] = ()) -> bool:
-    """Return whether an agent with these permissions has labels, unless its owner declines.
+def are_labels_due(spec: AgentSpec, secret_hosts: Collection[str]) -> bool:
+    """Return whether `spec` is a deployed agent that gets labels now, unless its owner declined.
 
     `secret_hosts` are the hosts that are sent a secret, whose responses are therefore private.
     """
-    if Capability.INFERENCE not in spec.capabilities:
+    if not spec.deployed or spec.labels or Capability.INFERENCE not in spec.capabilities:
         return False
-    if not is_deployed or spec.reaches_private_data:
+    if spec.reaches_private_data:
         return True
     return Capability.HTTP_FETCH in spec.capabilities and any(
         rule.is_private or any(map(rule.covers_host, secret_hosts)) for rule in spec.endpoints

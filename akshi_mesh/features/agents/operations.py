@@ -65,7 +65,6 @@ from akshi_mesh.features.agents.api.control import (
 )
 from akshi_mesh.features.agents.api.databases import DatabaseGiven, allow_database
 from akshi_mesh.features.agents.api.installing import (
-    PERSON_APPROVAL_S,
     AgentWishes,
     DoesNotStart,
     InstalledAgent,
@@ -121,7 +120,6 @@ __all__ = [
     "HELD_AT_START",
     "INSTALL_S",
     "LIBRARIES_S",
-    "PERSON_APPROVAL_S",
     "RELOAD_S",
     "AgentBuild",
     "AgentCaps",

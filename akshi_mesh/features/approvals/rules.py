@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.config.labels import has_labels
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals.choices import Lines, PendingToolCall, describe_rules
 from akshi_mesh.features.approvals.operations import (
@@ -344,12 +343,13 @@ def _allow_by_labels(edit: ConfigEdit, agent: str, lines: list[str]) -> AlwaysRu
 
 def _with_lines(edit: ConfigEdit, agent: str, lines: Sequence[str]) -> AlwaysRule:
     """Return the change to [agents.labels] that adds the allow rules `lines`."""
-    if not has_labels(edit.get(edit.agent(agent))):
+    place = edit.labels(agent)
+    if place is None:
         raise Denied(
             f"could not add the rule: agent {agent} no longer has labels enabled; answer "
             "this request once, without 'always'"
         )
-    section = edit.get((*edit.agent(agent), LABELS), {})
+    section = edit.get(place, {})
     old = section.get("allow", [])
     new = [*old, *(line for line in lines if line not in old)]
     if len(new) > SCOPES_MAX:

@@ -52,6 +52,7 @@ def remove_rule(path: Path, agent: str, rule: str) -> None:
     """Delete `rule` from the agent's allow lists. Raises UsageError if it has no such rule."""
     with changing(path) as edit:
         edit.check()
+        edit.labels(agent)  # the rule may be one of its defaults
         places = [place for place in _lists(edit, agent) if rule in edit.get(place)]
         if not places:
             why = f"agent {agent} has no rule {rule[:200]!r}"

@@ -41,7 +41,9 @@ from sync.storage.migrations import (
     FORMAT,
     OLD_HOME_FORMAT_MAX,
     REGISTRY_TABLE,
+    UNLABELED_HOME_FORMAT_MAX,
     mark_old_home,
+    mark_unlabeled_home,
     never_had_table,
 )
 from sync.storage.raw_pages import RawPages
@@ -189,8 +191,11 @@ def _copy_rows(
                 with suppress(*GARBLED):
                     if _copy_table(damaged, fresh, table):
                         incomplete.remove(table)
-            if damaged.value("PRAGMA user_version") <= OLD_HOME_FORMAT_MAX:
+            found_format = damaged.value("PRAGMA user_version")
+            if found_format <= OLD_HOME_FORMAT_MAX:
                 mark_old_home(fresh)  # its rows were copied without a migration
+            if found_format <= UNLABELED_HOME_FORMAT_MAX:
+                mark_unlabeled_home(fresh)
             require_journal_columns(damaged, fresh)
             found = salvage_journals(damaged, fresh, network=network)
             return incomplete, [*map(finding_of, found.shown), *unreadable_logs(found)]

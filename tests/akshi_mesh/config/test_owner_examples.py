@@ -57,6 +57,11 @@ CALLS = [
     ["journal.read", "", 1],
     ["http-fetch.fetch", '{"method": "GET", "url": "https://api.example.com/"}'],
 ]
+STORES = [
+    ["journal.read", "", 1],
+    ["database.execute", "CREATE TABLE IF NOT EXISTS t (a)", "[]"],
+    ["journal.append", "note", "seen"],
+]
 
 
 @pytest.fixture
@@ -106,8 +111,8 @@ def test_researcher_example_runs_and_gets_documented_refusals() -> None:
             assert [line["code"] for line in audit if line["event"] == "refused"] == codes
             node.process.config.write_text(world.JSON_LOGS + DECLARED, encoding="utf-8")
             node.start()
-            assert json.loads(node.ask("self/researcher", '[["journal.read", "", 1]]')["text"])[0][
-                "ok"
-            ]
+            for _ in range(2):  # the second task finds the data of the first
+                answers = json.loads(node.ask("self/researcher", json.dumps(STORES))["text"])
+                assert all("ok" in answer for answer in answers), answers
             stop = [Path(sys.executable).with_name("akshi"), "stop", "--home", node.home]
             subprocess.run(stop, check=True, capture_output=True)

@@ -9,7 +9,7 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.tables import TABLES
 from akshi_mesh.upgrade.home import reread, upgrade_at_start
 from sync.storage.database import Database
-from sync.storage.migrations import mark_old_home
+from sync.storage.migrations import mark_old_home, mark_unlabeled_home
 
 ECHO = '[[agents]]\nname = "echo"\nsource = "echo.py"\n'
 ASSISTANT = '[[agents]]\nname = "helper"\nbuiltin = "assistant"\n'
@@ -26,6 +26,7 @@ class OldHome:
         with self.database() as database, database.transaction():
             if is_old:
                 mark_old_home(database)
+                mark_unlabeled_home(database)
             for mark in marks:
                 database.execute("INSERT INTO kept_defaults VALUES (?, ?)", mark)
             for name in approved:

@@ -13,9 +13,6 @@ from akshi_mesh.features.agents.api.timeouts import INSTALL_S, LIBRARIES_S
 if TYPE_CHECKING:
     from akshi_mesh.features.agents.service import StoppedAgents
 
-# The approval timeout of an agent that its owner adds, because the owner may be away.
-PERSON_APPROVAL_S = 24 * 3_600
-
 
 class DoesNotStart(BadRequest):
     """The agent in a package failed to start, so the installation or update was not applied."""

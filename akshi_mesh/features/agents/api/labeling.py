@@ -134,15 +134,12 @@ async def label_for_secret(
     `secrets.set` calls this. `agent` is the only one that gets the secret. Returns their names.
     """
     from akshi_mesh.features.agents.changes import labels
-    from akshi_mesh.features.agents.default_labels import needs_labels
+    from akshi_mesh.features.agents.default_labels import are_labels_due
 
     names = [
         spec.name
         for spec in agents.specs.values()
-        if agent in (None, spec.name)
-        and spec.labels is None
-        and needs_labels(spec, is_deployed=True, secret_hosts=hosts)
-        and not needs_labels(spec, is_deployed=True)
+        if agent in (None, spec.name) and are_labels_due(spec, hosts)
     ]
     return await agents.local.run(labels.turn_on_for_secret, names) if names else []
 

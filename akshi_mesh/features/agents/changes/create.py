@@ -18,7 +18,6 @@ from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import choose_labels, set_approval_timeout
 from akshi_mesh.features.agents.cid import file_cid
-from akshi_mesh.features.agents.default_labels import needs_labels
 from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
 from akshi_mesh.features.agents.rights import (
     checked_rights,
@@ -103,12 +102,9 @@ def from_file(
     if terms.budget is not None:
         edit.set((*edit.agent(name), "spend", "daily"), read_budget(terms.budget))
     set_approval_timeout(edit, name, terms.approval_s)
-    labels = terms.labels
-    if labels is None and needs_labels(spec, is_deployed=False):
-        labels = True
-    choose_labels(edit, name, labels)
-    if labels and terms.native and terms.native.unasked:
-        edit.set((*edit.agent(name), "labels", "allow"), list(terms.native.unasked))
+    choose_labels(edit, name, terms.labels)
+    if terms.native and terms.native.unasked and (labels := edit.labels(name)):
+        edit.set((*labels, "allow"), list(terms.native.unasked))
     cid = file_cid(spec)
     if terms.cid not in (None, cid):
         raise UsageError(f"{source} changed while it was being added; add it again")

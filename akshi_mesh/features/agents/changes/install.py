@@ -52,7 +52,6 @@ from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import commit, undo
 from akshi_mesh.process.home import Home
 from identity.errors import AkshiError
-from identity.trust import Capability
 from sandbox.agent_spec import PACKAGE_MEMORY_MB, AgentSpec
 from sandbox.errors import InvalidAgent, JailMissing
 from sandbox.runtimes.native.runner.code import RunnerCode
@@ -138,11 +137,12 @@ def add(
             edit.set((*edit.agent(name), key), rules)
     else:
         set_approval_timeout(edit, name, terms.approval_s)
-        has_model = Capability.INFERENCE in read_allowed(terms.allow)
-        if terms.labels is None and (has_model or package.manifest.signer != node.me()):
+        if terms.labels is None and package.manifest.signer != node.me():
             terms = replace(terms, labels=True)
     if terms.url_env:
         edit.set((*edit.agent(name), "url_env"), list(terms.url_env))
+    if terms.deployer:
+        edit.set((*edit.agent(name), "deployed"), True)
     return _install(node, edit, name, package, terms, old=None, prepared=prepared)
 
 

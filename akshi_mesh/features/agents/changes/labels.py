@@ -5,15 +5,10 @@ from typing import TYPE_CHECKING
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.shapes import Done
-from akshi_mesh.config.labels import folders_of, has_labels, why_no_effect
+from akshi_mesh.config.labels import folders_of, why_no_effect
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.rights import (
-    add_labels,
-    hosts_with_secrets,
-    is_deployed,
-    remove_labels,
-)
-from akshi_mesh.features.agents.default_labels import is_undecided, needs_labels
+from akshi_mesh.features.agents.changes.rights import add_labels, remove_labels
+from akshi_mesh.features.agents.default_labels import is_undecided
 from akshi_mesh.features.agents.labels.store import LabelStore, other_users
 from akshi_mesh.features.agents.operations import (
     AgentLabels,
@@ -45,18 +40,10 @@ def switch(node: EditedNode, name: str, *, on: bool) -> Done:
 
 
 def turn_on_for_secret(node: EditedNode, names: Sequence[str]) -> list[str]:
-    """Turn labels on for those of `names` that are deployed, and have had no secret so far."""
+    """Turn labels on for those of the deployed agents `names` whose owner has not declined."""
     edit = node.edit()
-    due = [
-        spec.name
-        for spec in edit.check().agents
-        if spec.name in names
-        and is_undecided(edit, spec.name)
-        and is_deployed(node, spec.name)
-        and not needs_labels(
-            spec, is_deployed=True, secret_hosts=hosts_with_secrets(node, spec.name)
-        )
-    ]
+    agents = edit.check().agents
+    due = [spec.name for spec in agents if spec.name in names and is_undecided(edit, spec.name)]
     if due:
         with changing(node.path()) as edit:
             for name in due:
@@ -93,8 +80,8 @@ def change(
         if why := why_no_effect(source, spec):
             raise BadRequest(why, hint=hint)
     with changing(node.path()) as edit:
-        section = (*edit.agent(name), "labels")
-        if not has_labels(edit.get(edit.agent(name))):
+        section = edit.labels(name)
+        if section is None:
             raise BadRequest(f"labels are not enabled for {name}", hint=f"{hint} --on")
         if ask_less:
             edit.set((*section, "ask_less"), True)

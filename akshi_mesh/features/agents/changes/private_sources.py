@@ -25,7 +25,7 @@ def needed_rules(spec: AgentSpec, bindings: Iterable[SecretBinding] = ()) -> tup
     rules = spec.labels
     if rules is None:
         return ()
-    sources = _sources(spec, {binding.endpoint.host for binding in bindings})
+    sources = private_sources(spec, {binding.endpoint.host for binding in bindings})
     private = {source for source in sources if rules.vouched(Label.unknown(source)).private}
     barred = [grant for grant in spec.postgres if private - {grant.cap}]
     wanted = (use_rule(grant.name, to_any=True) for grant in barred)
@@ -57,7 +57,7 @@ def drop_label_rules(edit: ConfigEdit, agent: KeyPath, entries: Collection[str])
                 edit.remove((*key_path, number))
 
 
-def _sources(spec: AgentSpec, hosts_with_secret: set[str]) -> Iterator[str]:
+def private_sources(spec: AgentSpec, hosts_with_secret: set[str]) -> Iterator[str]:
     """Yield the sources that are private unless the owner has listed them as public."""
     yield from spec.postgres_caps
     yield from (bucket.source for bucket in spec.s3)

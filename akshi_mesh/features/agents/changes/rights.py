@@ -4,7 +4,6 @@ from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from fnmatch import fnmatchcase
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -12,7 +11,6 @@ from akshi_mesh.api.errors import LabelsUndecided
 from akshi_mesh.authoring.specs import split_journals, with_mounts
 from akshi_mesh.config.agents import EndpointTable
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.config.labels import has_labels
 from akshi_mesh.config.load import DiskFiles
 from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.errors import UsageError
@@ -20,9 +18,8 @@ from akshi_mesh.features.agents.changes import peers
 from akshi_mesh.features.agents.changes.grant_warnings import database_warnings, warnings_for
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.private_sources import rules_to_report
-from akshi_mesh.features.agents.default_labels import is_undecided, needs_labels, unlabeled_data
+from akshi_mesh.features.agents.default_labels import are_labels_due, is_undecided, unlabeled_data
 from akshi_mesh.features.agents.operations import (
-    PERSON_APPROVAL_S,
     AskableAgent,
     RightsGiven,
     RightsTaken,
@@ -310,19 +307,20 @@ def label_after_grant(
 ) -> bool:
     """Turn labels on if the permissions that `edit` adds call for them, and return whether it did.
 
-    `before` is the agent without that edit, or None if it is new. An agent that could already have
-    had labels for its permissions keeps running without them.
+    `before` is the agent without that edit, or None if it is new.
 
     Raises:
         LabelsUndecided: the owner grants `inference` to an agent that has stored data.
     """
     after = edit.check().agent(name)
-    if not is_undecided(edit, name) or Capability.INFERENCE not in after.capabilities:
-        return False
-    deployed = is_deployment or is_deployed(node, name)
-    hosts = hosts_with_secrets(node, name) if deployed and after.endpoints else []
-    needs = partial(needs_labels, is_deployed=deployed, secret_hosts=hosts)
-    if not needs(after) or (before and needs(before)):
+    if after.deployed:
+        has_model = Capability.INFERENCE in after.capabilities
+        hosts = hosts_with_secrets(node, name) if has_model and after.endpoints else []
+        is_due = is_undecided(edit, name) and are_labels_due(after, hosts)
+    else:
+        is_by_default = after.labels is not None and "labels" not in edit.get(edit.agent(name))
+        is_due = is_by_default and before is not None and before.labels is None
+    if not is_due:
         return False
     gains_model = before is not None and Capability.INFERENCE not in before.capabilities
     if gains_model and not is_deployment and (stores := unlabeled_data(node, name)):
@@ -360,18 +358,16 @@ def _allow_documents(edit: ConfigEdit, name: str, addresses: Sequence[str]) -> N
 
 def _add_label_rules(edit: ConfigEdit, name: str, rules: Iterable[str]) -> None:
     """Add `rules` to an agent's [agents.labels], if it has labels."""
-    section = (*edit.agent(name), "labels")
-    if not has_labels(edit.get(edit.agent(name))):
-        return
     for rule in rules:
-        if rule not in edit.get((*section, "allow"), ()):
+        section = edit.labels(name)
+        if section and rule not in edit.get((*section, "allow"), ()):
             edit.append((*section, "allow"), rule)
 
 
 def set_approval_timeout(edit: ConfigEdit, name: str, timeout_s: int | None) -> None:
-    """Set the timeout of a new agent's approval requests in `edit`. None means a day."""
-    timeout_s = PERSON_APPROVAL_S if timeout_s is None else timeout_s
-    edit.set((*edit.agent(name), "approval", "timeout_secs"), timeout_s)
+    """Set the timeout of a new agent's approval requests in `edit`, unless it is None."""
+    if timeout_s is not None:
+        edit.set((*edit.agent(name), "approval", "timeout_secs"), timeout_s)
 
 
 def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:
@@ -469,6 +465,8 @@ def _forget_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
 
 
 def _remove_capability(edit: ConfigEdit, agent: KeyPath, capability: Capability) -> None:
+    if capability is Capability.INFERENCE:  # revoking a permission must not turn a check off
+        edit.labels(edit.get((*agent, "name")))
     # Remove the allowlist as well. Otherwise, allowing one target later would restore them all.
     edit.remove((*agent, str(DECLARATIONS[capability].section)))
     edit.remove((*agent, "capabilities", capability.value))

@@ -19,7 +19,6 @@ from typing import Any, Final
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.config.limits import RUNNER_MEMORY_MB, default_limits
-from akshi_mesh.features.agents.operations import PERSON_APPROVAL_S
 from akshi_mesh.features.agents.packages.format import (
     CONTENT_BYTES_MAX,
     DESCRIPTION_CHARS_MAX,
@@ -35,6 +34,7 @@ from akshi_mesh.features.agents.packages.needed_modules import needed_modules
 from identity.trust import Capability
 from sandbox.agent_spec import MEMORY_MB_MAX, PACKAGE_MEMORY_MB, VERSION_PATTERN, AgentSpec
 from sandbox.formats.plain_text import replace_unprintable
+from sandbox.rules.approvals import TIMEOUT_S_DEFAULT
 from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
 from sandbox.runtimes.python.project import uses_project
 from sandbox.runtimes.python.source import LIBRARIES, MAIN_NAMES, NATIVE, read_source
@@ -49,7 +49,11 @@ _LOCAL_SCHEDULE_KEYS: Final = frozenset(
     {"timezone", "notify", "conversation", "watch", "wait_for_model"}
 )
 # The owner did not choose these, so they are not worth a note.
-_WRITTEN_BY_ADD: Final = {"approval": {"timeout_secs": PERSON_APPROVAL_S}, "labels": {}}
+_WRITTEN_BY_ADD: Final = {
+    "approval": {"timeout_secs": TIMEOUT_S_DEFAULT},
+    "labels": {},
+    "deployed": True,
+}
 _NOT_PACKED: Final = {
     "schedules": "its named schedules",
     "filesystem": "its directories",

@@ -7,6 +7,7 @@ what makes the node ask is kept. Whatever exempts a call or grants something end
 from collections.abc import Mapping
 from typing import Any
 
+from akshi_mesh.config.labels import has_labels
 from identity.trust import Capability
 from sandbox.rules.approvals import RULE_DEFAULT
 
@@ -18,6 +19,8 @@ def rules_to_keep(agent: Mapping[str, Any]) -> dict[str, Any]:
     {'approval': {'mcp': {'when': 'always'}}}
     >>> rules_to_keep({"labels": {"trusted": ["files:/notes"]}, "limits": {"fuel": 1}})
     {'labels': {}}
+    >>> rules_to_keep({"capabilities": {"inference": True}})
+    {'labels': {}}
     """
     written = agent.get("approval", {})
     rules = {name: _asking(written.get(name.value, False)) for name in Capability}
@@ -25,7 +28,7 @@ def rules_to_keep(agent: Mapping[str, Any]) -> dict[str, Any]:
     if "timeout_secs" in written:
         approval["timeout_secs"] = written["timeout_secs"]
     kept: dict[str, Any] = {"approval": approval} if approval else {}
-    if isinstance(agent.get("labels"), dict):
+    if has_labels(agent):
         kept["labels"] = {}
     return kept
 

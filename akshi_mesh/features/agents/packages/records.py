@@ -8,7 +8,7 @@
     stopped    present while the owner has stopped the agent; a removal deletes it
 
 The memory feature keeps more kinds in the same table; see its `hidden_facts.py` and `copies.py`.
-The kind `upgrade` belongs to `akshi_mesh/upgrade/old_agents.py`.
+The kinds `upgrade`, `upgraded` and `unlabeled` belong to `akshi_mesh/upgrade/`.
 
 A version change writes both runtime.toml and node.db, and the node can crash in between. The change
 is therefore recorded first, and after a crash runtime.toml decides the outcome:

@@ -44,7 +44,6 @@ def test_add_documents_grants_required_capabilities_and_hints_next_step(user) ->
             "builtin": "documents",
             "capabilities": {"filesystem": True, "database": True, "inference": True},
             "filesystem": {"allowed": [str(user.home / "My Papers")]},
-            "approval": {"timeout_secs": 86_400},
         }
     ]
     for words in ("read your documents in /", "database, to", "inference, to", "models add"):

@@ -22,6 +22,12 @@ from tests.promises import world
 pytestmark = pytest.mark.slow("processes")
 
 ALLOW_MODEL = ("agents", "allow", "clerk", "inference")
+STOCK = """tier = 2
+[[agents.postgres]]
+name = "stock"
+url = "postgresql://clerk@127.0.0.1:9/stock"
+"""
+USE_STOCK = "use postgres:stock"
 
 
 @pytest.fixture
@@ -102,11 +108,48 @@ def test_refusal_of_labels_is_remembered(bob, is_later):
     assert not has_labels(bob)
 
 
-def test_agent_that_already_has_inference_is_left_without_labels(bob):
+def test_revoking_inference_leaves_labels_on(bob):
     add(bob, "--cap", "inference")
-    forget_choice(bob)
-    bob.node.must(*ALLOW_MODEL, f"filesystem:{bob.folder}")
-    assert not has_labels(bob)
+    bob.node.must("agents", "deny", "clerk", "inference")
+    assert has_labels(bob)
+
+
+def write_by_hand(bob, settings):
+    (source := bob.folder / "clerk.py").write_text("def answer(task): ...\n")
+    config = bob.node.process.config
+    table = f'[[agents]]\nname = "clerk"\nsource = "{source}"\ncapabilities.inference = true\n'
+    config.write_text(f"{config.read_text()}\n{table}{settings}")
+
+
+@pytest.mark.parametrize(
+    ("command", "rules"),
+    [
+        (("agents", "labels", "clerk", "--on"), (USE_STOCK,)),
+        (("agents", "labels", "clerk", "--trust", "peer:ann"), (USE_STOCK,)),
+        (("agents", "labels", "clerk", "--allow", "append"), (USE_STOCK, "append")),
+        (("agents", "labels", "clerk", "--remove", USE_STOCK), ()),
+        (("approvals", "remove-rule", "clerk", USE_STOCK), ()),
+    ],
+)
+def test_edits_of_default_labels_start_from_the_rule_for_a_database(bob, command, rules):
+    write_by_hand(bob, STOCK)
+    assert spec(bob).labels.allow == (USE_STOCK,)
+    bob.node.must(*command)
+    assert spec(bob).labels.allow == rules
+
+
+def test_deployed_agent_waits_five_minutes_for_an_approval(bob):
+    bob.deploy("inference", "journal")
+    assert {rule.timeout_s for rule in spec(bob).approval.values()} == {300}
+
+
+def test_deployed_agent_gets_labels_with_a_folder_that_is_written_by_hand(bob):
+    bob.deploy("inference")
+    with changing(bob.node.process.config) as edit:
+        edit.set((*edit.agent("clerk"), "capabilities", "filesystem"), True)
+        edit.set((*edit.agent("clerk"), "filesystem", "allowed"), ["/srv/notes"])
+    with world.running(bob.node):
+        assert runs_with_labels(bob)
 
 
 @pytest.mark.parametrize(("option", "expected"), [("--labels", True), ("--no-labels", False)])
@@ -182,16 +225,12 @@ def test_deployed_agent_that_gets_a_secret_has_labels(bob):
     assert has_labels(bob)
 
 
-def test_deployment_with_the_same_permissions_never_turns_labels_on_or_off(bob):
+def test_deployment_never_turns_labels_off(bob):
     wants = ("inference", "a2a:self/reader")
     bob.deploy(*wants)
     assert has_labels(bob)
     bob.deploy()
     assert has_labels(bob)
-    bob.deploy(*wants)
-    forget_choice(bob)
-    bob.deploy(*wants)
-    assert not has_labels(bob)
 
 
 def test_required_labels_override_a_refusal(bob):
@@ -221,9 +260,6 @@ def test_deployed_agent_gets_labels_with_a_secret_that_is_set_later(bob):
     assert not has_labels(bob)
     assert "labels are now on for clerk" in set_secret(bob, "--endpoint", "example.org")
     assert has_labels(bob)
-    forget_choice(bob)
-    set_secret(bob, "--endpoint", "example.org")  # not its first private source
-    assert not has_labels(bob)
 
 
 def test_later_secret_respects_a_refusal_of_labels(bob):
@@ -268,14 +304,9 @@ def test_secret_in_runtime_toml_turns_labels_on_with_a_reload(bob):
         assert runs_with_labels(bob)
 
 
-@pytest.mark.parametrize("is_deployed", [True, False])
-def test_secret_in_runtime_toml_respects_the_owners_choice(bob, is_deployed):
-    if is_deployed:
-        bob.deploy("inference", "http_fetch:example.org")
-        bob.node.must("agents", "labels", "clerk", "--off")
-    else:
-        add(bob, "--cap", "inference", "--cap", "http_fetch:example.org")
-        forget_choice(bob)
+def test_secret_in_runtime_toml_respects_the_owners_choice(bob):
+    bob.deploy("inference", "http_fetch:example.org")
+    bob.node.must("agents", "labels", "clerk", "--off")
     declare_secret(bob, "example.org")
     with world.running(bob.node):
         assert not runs_with_labels(bob)

@@ -1,25 +1,25 @@
 """An agent gets the same settings, however it is added."""
 
 import re
-import tomllib
 from dataclasses import replace
 from pathlib import Path
 
 import httpx
 import pytest
 
+from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.program.main import main
-from identity.trust import Capability
+from sandbox.rules.approvals import RULE_DEFAULT
 from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.akshi_mesh.features.deploy.packing import package
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
 
-WAYS = ("terminal", "script", "api", "dashboard")
+WAYS = ("terminal", "script", "api", "dashboard", "file")
 DAY_S = 24 * 3_600
 ASKS = "import akshi\ndef answer(task):\n    return akshi.inference.prompt(task.text)\n"
 BUILDS = """\
@@ -57,9 +57,9 @@ def spec_of(node, name):
     return load_config(node.process.config, home=node.home).agent(name)
 
 
-def table_of(node, name):
-    agents = tomllib.loads(node.process.config.read_text())["agents"]
-    return next(agent for agent in agents if agent["name"] == name)
+def write_by_hand(node, table):
+    node.process.config.write_text(f"{node.process.config.read_text()}\n{table}")
+    node.must("reload")
 
 
 def at_terminal(node, *arguments, answers=()):
@@ -68,11 +68,15 @@ def at_terminal(node, *arguments, answers=()):
 
 
 def common_spec(node, kind):
-    """Check that the agents of each way differ only in name and path, and return one's spec."""
-    names = [f"{kind}-{way}" for way in WAYS]
-    tables = [table_of(node, name) | {"name": "", "source": ""} for name in names]
-    assert tables == [tables[0]] * len(WAYS)
-    return spec_of(node, names[0])
+    """Check that each way gave labels, a day for approvals and equal settings. Return the spec."""
+    specs = [spec_of(node, f"{kind}-{way}") for way in WAYS]
+    settings = [replace(spec, name=kind, source=specs[0].source) for spec in specs]
+    assert settings == [settings[0]] * len(WAYS)
+    for spec in specs:
+        assert node.process.client.call(operations.labels, spec.name).is_on
+        rules = [spec.approval.get(granted, RULE_DEFAULT) for granted in spec.capabilities]
+        assert {rule.timeout_s for rule in rules} == {DAY_S}
+    return specs[0]
 
 
 def test_python_agent_with_inference_is_the_same_from_each_way_in(node, post, tmp_path):
@@ -84,14 +88,14 @@ def test_python_agent_with_inference_is_the_same_from_each_way_in(node, post, tm
     node.process.client.call(operations.add_file, files["api"], allow=["inference"])
     assert post("/agents/~file", source=files["dashboard"]).status_code == 303
     assert post("/agents/asks-dashboard/allow", capability="inference").status_code == 303
+    write_by_hand(node, world.agent("asks-file", Path(files["file"]), capabilities=["inference"]))
 
     spec = common_spec(node, "asks")
-    assert spec.labels is not None
-    assert spec.approval[Capability.INFERENCE].timeout_s == DAY_S
     assert "labels are on" in done.err
     by_hand = spec_of(node, "by-hand")
     assert (spec.memory_mb, spec.fuel) == (by_hand.memory_mb, by_hand.fuel)
-    assert "default_limits" not in table_of(node, spec.name)
+    edit = ConfigEdit(node.process.config)
+    assert "default_limits" not in edit.get(edit.agent(spec.name))
 
 
 def test_assistant_is_the_same_from_each_way_in(node, post):
@@ -100,11 +104,10 @@ def test_assistant_is_the_same_from_each_way_in(node, post):
     node.must(*add, "helps-script")
     node.process.client.call(operations.add_builtin, "assistant", "helps-api")
     assert post("/agents/~builtin", builtin="assistant", name="helps-dashboard").status_code == 303
+    table = 'name = "helps-file"\nbuiltin = "assistant"\n'
+    write_by_hand(node, f"[[agents]]\n{table}capabilities = {{ inference = true, mcp = true }}\n")
 
-    spec = common_spec(node, "helps")
-    assert spec.labels is not None
-    assert spec.approval[Capability.INFERENCE].timeout_s == DAY_S
-    assert replace(spec_of(node, "helps-api"), name=spec.name) == spec
+    common_spec(node, "helps")
 
 
 def test_hand_written_and_deployed_agents_build_400_000_dictionaries(node, tmp_path):
@@ -123,4 +126,4 @@ def test_dashboard_asks_about_labels_when_an_agent_with_data_gets_inference(node
     assert 'name="labels"' in post("/agents/keeps/allow", capability="inference").text
     assert not spec_of(node, "keeps").capabilities
     assert post("/agents/keeps/allow", capability="inference", labels="off").status_code == 303
-    assert table_of(node, "keeps")["labels"] is False
+    assert spec_of(node, "keeps").labels is None
