@@ -549,6 +549,7 @@ class JournalEngine(JournalWriter):
             self.delivered.on_change()
         link.are_marks_stored = False
         link.only_theirs = frozenset(message.only_own)
+        self.retention.relay.note_request(link)
         self.trees.note_terms(link.peer, terms)
         effects = self._after_trees() if self.trees.is_policy_stale else []
         return effects + self._reconciler.on_names(link, message.names)
@@ -561,7 +562,6 @@ class JournalEngine(JournalWriter):
         if not link.are_marks_stored:
             self.tallies.keep_marks(link)
             self.trees.note_marks(link.peer)
-            self.retention.relay.note_request(link)
 
     def _note_progress(self, link: JournalLink) -> None:
         """Act on what a digest has confirmed."""

@@ -8,6 +8,7 @@ from akshi_mesh.features.journal.retention import JournalTrimmer
 from sync.engine import SyncEngine
 from sync.journal.arrival_times import ArrivalTimes
 from sync.journal.progress import PeerProgress
+from sync.journal.relay_holds import RelayHolds
 from sync.journal.unsynced import UnsyncedEntries
 from testnet.world.keep.world import KeepWorld
 from testnet.world.oracle import PromiseBroken
@@ -30,7 +31,7 @@ def assert_noticed(words: str) -> None:
 
 def test_a_seed_determines_a_run_that_holds_entries_and_fills_a_disk() -> None:
     first, second = run(1), run(1)
-    assert all(first.counts[name] for name in ("held", "removed", "claims", "failed_writes"))
+    assert all(first.counts[name] for name in ("held", "relayed", "claims", "failed_writes"))
     assert first.trace.digest == second.trace.digest
 
 
@@ -38,6 +39,16 @@ def test_world_notices_that_keep_removes_unconfirmed_entries(monkeypatch) -> Non
     monkeypatch.setattr(JournalTrimmer, "_holds_unsynced", lambda *_: False)
     monkeypatch.setattr(JournalTrimmer, "_await_confirmation", AsyncMock())
     assert_noticed("before a peer had it")
+
+
+def test_world_notices_a_relay_that_holds_nothing(monkeypatch) -> None:
+    monkeypatch.setattr(RelayHolds, "first_held", lambda *_: None)
+    assert_noticed("never got")
+
+
+def test_world_notices_a_relay_that_holds_entries_for_good(monkeypatch) -> None:
+    monkeypatch.setattr(RelayHolds, "advance", lambda *_: [])
+    assert_noticed("did not settle: node-0 keeps")
 
 
 def test_world_notices_an_age_that_counts_from_the_date(monkeypatch) -> None:

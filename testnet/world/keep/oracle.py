@@ -48,6 +48,9 @@ class KeepOracle:
             # Across a reboot, only the wall clock can tell an age.
             if arrival.boot == site.losses and stay_s < age_s - ROUNDING_S:
                 raise PromiseBroken(f"{site.name} removed {place} after only {stay_s:.1f} s")
+            if site.me == site.base:
+                self._check_relayed(site, place)
+                self._world.counts["relayed"] += stay_s > 2 * age_s and place not in self._own[site]
             if place in self._confirmed[site]:
                 self._check_delivered(site, place)
                 self._world.counts["held"] += stay_s > 2 * age_s
@@ -87,6 +90,12 @@ class KeepOracle:
         peers = (site for site in self._world.sites if site is not writer)
         if not any(place in self._arrivals[peer] for peer in peers):
             raise PromiseBroken(f"{writer.name} lost {place} before a peer had it")
+
+    def _check_relayed(self, base: Site, place: EntryPlace) -> None:
+        """Check that every station has had an entry, because all take all writers from `base`."""
+        for station in self._world.sites:
+            if place not in self._arrivals[station]:
+                raise PromiseBroken(f"{base.name} removed {place}, which {station.name} never got")
 
     def check_up_to_date(self, site: Site, peer: Site) -> None:
         """Check the claim of `site` that it and `peer` have had each other's entries."""

@@ -31,6 +31,7 @@ PLAN = Plan(
 )
 STATION_KEEP = Keep(age_ms=15_000)  # shorter than most outages
 BASE_KEEPS = (Keep(age_ms=10_000), Keep(age_ms=90_000))
+MEETING_S = 5.0  # without faults
 READINGS_PER_NODE = 30
 FULL_DISKS = 3
 FULL_S = (10.0, 100.0)
@@ -40,13 +41,13 @@ OFFLINE_PHASES = 3
 
 
 class KeepWorld(World):
-    """A star without tasks, whose first site is the base. Call `run` once.
+    """A star of equals without tasks, whose first site relays all writers. Call `run` once.
 
     Attributes:
         full: The machines whose disks are full.
         last_run_ms: The latest time that each machine has recorded.
         counts: How many removals, claims and failed writes the run had. "held" counts the own
-            entries that stayed for more than twice their limit.
+            entries that stayed for more than twice their limit, and "relayed" the base's others.
     """
 
     def __init__(self, seed: int, *, nodes: int = 4) -> None:
@@ -76,6 +77,10 @@ class KeepWorld(World):
         """Raise PromiseBroken if a rule of `KeepOracle` is violated, or an entry never expires."""
         for site in self.sites:
             self.agenda.at(self.dice.uniform(0.0, 1.0), partial(self.boot, site))
+        # The base can only hold entries for the stations that it has met.
+        self._until(MEETING_S)
+        for site in self.sites:
+            site.disk.settle()
             for _ in range(READINGS_PER_NODE):
                 self._at_random_time(partial(self._write_reading, site))
         for _ in range(FULL_DISKS):

@@ -6,7 +6,9 @@ from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.features.journal.retention import JournalTrimmer
 from akshi_mesh.features.journal.tables import TABLES
 from identity.trust import Right
+from sync.journal.messages import Digest, Received, encode
 from sync.keep import Keep
+from sync.messages import LinkUp
 from tests.akshi_mesh.features.journal.trio_of_nodes import Trio
 
 WRITES = "journal:notes"
@@ -124,6 +126,15 @@ async def test_relay_holds_nothing_for_a_peer_that_will_not_take_it(tmp_path, re
     relay.write(relay.station, "reading")
     assert await relay.kept_later() == []
     assert office.texts(relay.now) == []
+
+
+async def test_digest_whose_names_were_lost_does_not_end_the_hold(tmp_path):
+    relay = Relay(tmp_path)
+    relay.write(relay.station, "reading")
+    relay.settle()
+    relay.depot.handle(LinkUp(relay.office.id), relay.now)
+    relay.depot.handle(Received(relay.office.id, encode(Digest(bytes(32)))), relay.now)
+    assert await relay.kept_later() == ["reading"]
 
 
 async def test_position_from_before_a_repair_confirms_nothing(tmp_path):
