@@ -591,7 +591,8 @@ class JournalEngine(JournalWriter):
             self._reconciler.reconcile_soon(link.peer, now)
         if log := self.delivered.own_log(message.log):  # it returns after a restore
             self.delivered.note_growth(log)
-            note_returned(self.store.database, log.name, message.start, message.entries)
+            me = self.erasures.me
+            note_returned(self.store.database, log.name, message.start, message.entries, me=me)
         return effects + self._held_answers.report_arrival(message.log)
 
     def _dispatch(self, link: JournalLink, message: messages.Message, now: Moment) -> list[Effect]:

@@ -52,12 +52,12 @@ _Unsealed = tuple[int, bytes]  # (timestamp, encoded entry)
 
 
 class NewEntry(NamedTuple):
-    """An entry to append. `mark` is from `content.py`, and `nonce` is random by default."""
+    """An entry to append. `mark` is from `content.py`. Random bytes complete `nonce`."""
 
     tag: str
     text: str
     mark: str = ""
-    nonce: bytes | None = None
+    nonce: bytes = b""
 
 
 class JournalWriter:
@@ -133,7 +133,7 @@ class JournalWriter:
         self.may_have_unsealed = True
         ids: list[str] = []
         for tag, text, mark, given_nonce in entries:
-            nonce = given_nonce or self._random.randbytes(NONCE_BYTES)
+            nonce = given_nonce + self._random.randbytes(NONCE_BYTES - len(given_nonce))
             entry = Entry(self.clock.tick(now.wall_ms), nonce, originator + mark, tag, text)
             try:
                 self.store.pending.append(journal, author, entry)

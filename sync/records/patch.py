@@ -16,6 +16,8 @@ RESET: Final = "_reset"  # the plain writes whose writer had an operation of tha
 # Keys of `seen` that only describe the write. Releases 0.10 and 0.11 accept and ignore them.
 BY: Final = "_by"  # the application's user, as the writing node claims
 KEY: Final = "_key"  # identifies the caller's idempotency key
+UNDO: Final = "_undo"  # cancels an addition that a restored node has repeated
+REDO: Final = "_redo"  # takes such a correction back
 BATCH: Final = "_batch"  # the entries for which a consumer made its additions
 IMPORT: Final = "_import"  # the values are a file's, so a later import may replace them
 AHEAD_MS: Final = 5 * 60_000  # a rank this far beyond its entry's time comes from another clock

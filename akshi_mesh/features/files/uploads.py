@@ -138,9 +138,9 @@ class FileUploads:
             if not self._db.changes():
                 raise _unknown(upload_id)
 
-    def nonce_for(self, upload_ids: Sequence[str]) -> bytes:
+    def nonce_for(self, upload_ids: Sequence[str], prefix: bytes = b"") -> bytes:
         """Attach described uploads to a new nonce. Sign its entry before the next checkpoint."""
-        nonce = secrets.token_bytes(NONCE_BYTES)
+        nonce = prefix + secrets.token_bytes(NONCE_BYTES - len(prefix))
         with self._db.transaction():
             self.attach(upload_ids, nonce)
         self._state.sweep_due.notify()  # deletes them if the entry is refused
@@ -162,11 +162,14 @@ class FileUploads:
         upload_ids = [source["upload"] for source in sources]
         try:
             text = text_with_files(entry.text, files)
-            request = [entry.tag, text]
-            if earlier := writes.repeated(caller, journal, key, request):
-                return earlier
-            entry = NewEntry(entry.tag, text, FILES_MARK, self.nonce_for(upload_ids))
-            return writes.commit(caller, journal, [entry], key=key, request=request)
+            return writes.append(
+                caller,
+                journal,
+                [NewEntry(entry.tag, text, FILES_MARK)],
+                key=key,
+                request=[entry.tag, text],
+                attach=lambda new: new._replace(nonce=self.nonce_for(upload_ids, new.nonce)),
+            )
         finally:
             self.discard(upload_ids)
 

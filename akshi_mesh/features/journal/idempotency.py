@@ -12,11 +12,12 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from akshi_mesh.api.errors import BadRequest
-from sync.clock import DAY_MS, Moment
+from akshi_mesh.api.errors import BadRequest, Denied
+from sync.clock import Moment
 from sync.journal.entry import Entry, EntryPlace
 from sync.journal.tables.lookups import entry_data
 from sync.journal.tables.writes import (
+    KEPT_MS,
     add_key,
     charge_for_keys,
     delete_key,
@@ -30,7 +31,6 @@ from sync.journal.tables.writes import (
 )
 from sync.storage.database import Database
 
-KEPT_MS: Final = 30 * DAY_MS
 KEY_CHARS_MAX: Final = 256
 KEY_OVERHEAD_BYTES: Final = 256  # a row and its index keys
 SWEPT_MAX: Final = 64  # expired keys that one write deletes
@@ -60,6 +60,15 @@ class ReturnedEntry(NamedTuple):
 def key_reuse() -> BadRequest:
     why = "the idempotency key was already used for different content"
     return BadRequest(why, hint="use a new key for each write")
+
+
+def partly_returned(returned: int, written: int, unit: str) -> Denied:
+    return Denied(
+        "the idempotency key was used before this node was restored, but only "
+        f"{returned:,} of that write's {written:,} {unit} have come back from peers",
+        hint="repeat the call once the node has synced, or check what has come back "
+        "and write the rest with a new key",
+    )
 
 
 def hash_key(client: str, journal: str, key: str) -> bytes:

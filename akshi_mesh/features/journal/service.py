@@ -380,7 +380,7 @@ class JournalService:
 
         entries = [NewEntry(tag, text) for text in texts]
         request = [tag, texts]
-        return self.writes.commit(
+        return self.writes.append(
             caller,
             check_name(journal),
             entries,

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.operation import Caller
+from akshi_mesh.features.journal.entry_marks import EntryMarks
 from akshi_mesh.features.journal.idempotency import (
     IdempotencyKeys,
     ReturnedEntry,
@@ -77,6 +78,33 @@ class JournalWrites:
     def returned(self, key_mac: str) -> list[ReturnedEntry]:
         return self._keys.returned(key_mac)
 
+    def append(
+        self,
+        caller: Caller,
+        journal: str,
+        entries: Sequence[NewEntry],
+        *,
+        key: str | None,
+        request: object,
+        finished_key: str | None = None,
+        attach: Callable[[NewEntry], NewEntry] = lambda entry: entry,
+    ) -> Written:
+        """Commit plain entries, unless a stored key or a returned entry shows a repeat.
+
+        `attach` is called only for entries that are about to be written. It may complete the nonce.
+        """
+        earlier = self.repeated(caller, journal, key, request)
+        if key is not None and earlier is None:
+            marks = EntryMarks(self.mac, hash_key(caller.client or "", journal, key))
+            entries = marks.marked(entries)
+            earlier = marks.earlier_write(self._mesh.journals.store, entries)
+        if earlier:
+            return earlier
+        entries = list(map(attach, entries))
+        return self.commit(
+            caller, journal, entries, key=key, request=request, finished_key=finished_key
+        )
+
     def commit(
         self,
         caller: Caller,
@@ -88,20 +116,20 @@ class JournalWrites:
         result: object = None,
         anchors: Sequence[EntryPlace] = (),
         finished_key: str | None = None,
-        is_erasure: bool = False,
+        even_as_reader: bool = False,
     ) -> Written:
         """Write and sign `entries` in one transaction, unless `key` shows a repeat.
 
         `request` is JSON data that a repeat must match, and `anchors` are the stored entries whose
         text it has without writing it. `result` is JSON data to return for a repeat; it outlives
         an erasure, so it must have no text. The caller will no longer repeat `finished_key`.
-        `is_erasure` marks a patch that an erasure needs, which even a reader may write.
+        `even_as_reader` is for the patches that an erasure or a correction needs.
         """
         if earlier := self.repeated(caller, journal, key, request):
             return earlier
         if key is None and not entries:
             return Written([], [], result=result)
-        if entries and not is_erasure:
+        if entries and not even_as_reader:
             is_patch = any(entry.mark.endswith(PATCH_MARK) for entry in entries)
             self._check_write(journal, is_patch=is_patch)
         client = caller.client or ""

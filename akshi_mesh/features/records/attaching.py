@@ -56,12 +56,12 @@ class PatchFiles:
                     self._upload_ids[plan.id, name] = upload.id
         return len(self._upload_ids) > count
 
-    def nonce_of(self, record_id: str, patch: Patch) -> bytes | None:
+    def nonce_of(self, record_id: str, patch: Patch) -> bytes:
         """Attach the file of `patch`, if it has one, and return the nonce for its entry."""
         for name, value in patch.values.items():
             if value.is_file:
                 return self._uploads.nonce_for([self._upload_ids[record_id, name]])
-        return None
+        return b""
 
     def discard_unused(self) -> None:
         if self._upload_ids:

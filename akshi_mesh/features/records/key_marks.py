@@ -19,8 +19,12 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
-from akshi_mesh.api.errors import Denied
-from akshi_mesh.features.journal.idempotency import ReturnedEntry, Written, key_reuse
+from akshi_mesh.features.journal.idempotency import (
+    ReturnedEntry,
+    Written,
+    key_reuse,
+    partly_returned,
+)
 from sync.journal.tables.writes import KEY_MAC_CHARS
 from sync.records.patch import KEY, Patch
 
@@ -76,12 +80,7 @@ class KeyMarks:
                 raise key_reuse()
             count = int(mark.removeprefix(macs))
         if len(entries) < count:
-            raise Denied(
-                "the idempotency key was used before this node was restored, but only "
-                f"{len(entries):,} of that write's {count:,} patches have come back from peers",
-                hint="repeat the call once the node has synced, or check the records' histories "
-                "and write the rest with a new key",
-            )
+            raise partly_returned(len(entries), count, "patches")
         # A repeat that came before the patches had returned was written again, with the same mark.
         places = places[:count]
         entries = entries[:count]

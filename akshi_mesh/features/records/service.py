@@ -23,6 +23,7 @@ from akshi_mesh.features.journal.record_use import (
 from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.features.records.agent_access import AgentAccess
 from akshi_mesh.features.records.query_upkeep import QueryUpkeep
+from akshi_mesh.features.records.repeats import RepeatCorrector
 from sync.errors import JournalError, RecordRefused
 from sync.journal.entry import EntryPlace, check_name
 from sync.journal.tables.erased_records import surviving_records
@@ -96,6 +97,10 @@ class RecordService:
     @cached_property
     def upkeep(self) -> QueryUpkeep:
         return QueryUpkeep(self.journals)
+
+    @cached_property
+    def repeats(self) -> RepeatCorrector:
+        return RepeatCorrector(self)
 
     @cached_property
     def writer(self) -> RecordWrites:
@@ -251,6 +256,8 @@ def build(node: NodeContext) -> RecordService:
     node.early_runs.append(AgentAccess(node, service).run)
     node.runs.append(KeptEdits(node.mesh).run)
     node.runs.append(service.upkeep.run)
+    node.runs.append(service.repeats.run)
+    node.router.growth_observers.append(lambda _journal: service.repeats.wake.notify())
     return service
 
 

@@ -108,7 +108,7 @@ class RecordWrites:
         with index.database.transaction():
             self.records.note_rank(journal, record_id, patches[-1].rank)
         entries = [NewEntry(record_id, str(patch), PATCH_MARK) for patch in patches]
-        self._writes.commit(OWNER, journal, entries, is_erasure=True)
+        self._writes.commit(OWNER, journal, entries, even_as_reader=True)
 
     async def _write(
         self,

@@ -3,17 +3,21 @@
 No name starts with `journal_`, because a repair must copy these tables row by row.
 """
 
+import json
 import re
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from identity.keys import Did
+from sync.clock import DAY_MS
 from sync.journal.content import PATCH_MARK
-from sync.journal.entry import Entry, LogName
+from sync.journal.entry import Entry, EntryPlace, LogName
 from sync.sql import SqlConnection
 
+KEPT_MS: Final = 30 * DAY_MS  # of running time, for a key and for a returned mark
 KEY_MAC_CHARS: Final = 16
-_KEY_MAC: Final = re.compile(r'"_key":\{"([\w-]{16})')  # in a patch's `seen`
+ENTRY_MARK_BYTES: Final = 8  # at the start of a plain entry's nonce
+_KEY_MAC: Final = re.compile(r'"_(?:key|undo|redo)":\{"([\w-]{16})')  # in a patch's `seen`
 WRITES_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS idempotency_keys (
         key BLOB NOT NULL UNIQUE, client TEXT NOT NULL, request BLOB NOT NULL,
@@ -21,7 +25,7 @@ WRITES_SCHEMA: Final = (
         running_ms INTEGER NOT NULL
     ) STRICT""",
     "CREATE INDEX IF NOT EXISTS idempotency_keys_age ON idempotency_keys (running_ms)",
-    # This node's patches that were written with a key, and that a peer has returned.
+    # This node's keyed patches and its plain entries that a peer has returned, by their marks.
     """CREATE TABLE IF NOT EXISTS idempotency_returns (
         mac TEXT NOT NULL, log BLOB NOT NULL, seq INTEGER NOT NULL, running_ms INTEGER NOT NULL,
         PRIMARY KEY (mac, log, seq)
@@ -51,8 +55,16 @@ WRITES_SCHEMA: Final = (
 )
 
 
+class PendingCheck(NamedTuple):
+    """A row of `idempotency_checks`."""
+
+    journal: str
+    record: str
+    returns: int
+
+
 def note_returned(
-    database: SqlConnection, log: LogName, start: int, entries: Sequence[bytes]
+    database: SqlConnection, log: LogName, start: int, entries: Sequence[bytes], *, me: bytes
 ) -> None:
     """Note the API clients and the idempotency keys in own entries that a peer has returned."""
     originator = f"{Did(log.author)}/client.".encode()
@@ -64,15 +76,71 @@ def note_returned(
         " WHERE key = ? AND seq >= ? AND seq < ?",
         (log.id, start, start + len(entries)),
     ):
-        is_patch = Entry.field_of(data, "originator").endswith(PATCH_MARK)
-        # `seen` precedes the values, which a caller chooses.
-        seen = Entry.field_of(data, "text").partition('},"set":{')[0] if is_patch else ""
-        if found := _KEY_MAC.search(seen):
+        if Entry.field_of(data, "originator").endswith(PATCH_MARK):
+            mac = key_mac_of(data)
+            if mac:
+                database.execute(
+                    "INSERT INTO idempotency_checks VALUES (?, ?, 1)"
+                    " ON CONFLICT DO UPDATE SET returns = returns + 1",
+                    (log.journal, Entry.tag_of(data)),
+                )
+        else:  # without its key, a mark looks like any other ID
+            mac = Entry.nonce_of(data)[:ENTRY_MARK_BYTES].hex() if log.author == me else None
+        if mac:
             database.execute(
                 "INSERT OR IGNORE INTO idempotency_returns"
                 " SELECT ?, ?, ?, coalesce(max(running_ms), 0) FROM idempotency_clock",
-                (found[1], log.id, seq),
+                (mac, log.id, seq),
             )
+
+
+def key_mac_of(patch: bytes) -> str | None:
+    """Return the MAC of the key with which a patch, or the patch that it corrects, was written."""
+    # `seen` precedes the values, which a caller chooses.
+    seen = Entry.field_of(patch, "text").partition('},"set":{')[0]
+    found = _KEY_MAC.search(seen)
+    return found[1] if found else None
+
+
+def has_returned(database: SqlConnection, mac: str, place: EntryPlace) -> bool:
+    sql = "SELECT 1 FROM idempotency_returns WHERE (mac, log, seq) = (?, ?, ?)"
+    return bool(database.value(sql, (mac, *place)))
+
+
+def returned_elsewhere(database: SqlConnection, mac: str, log: bytes) -> bool:
+    """Return whether a patch with the key `mac` has returned in another log than `log`."""
+    sql = (
+        "SELECT EXISTS (SELECT 1 FROM idempotency_returns WHERE mac = ?1 AND log < ?2)"
+        " OR EXISTS (SELECT 1 FROM idempotency_returns WHERE mac = ?1 AND log > ?2)"
+    )
+    return bool(database.value(sql, (mac, log)))
+
+
+def last_returned(database: SqlConnection, marks: Sequence[bytes]) -> tuple[int, EntryPlace] | None:
+    """Return the index of the last of `marks` that a returned entry has, and that entry's place."""
+    row = database.row(
+        "SELECT marks.key, log, seq FROM json_each(?) marks CROSS JOIN idempotency_returns r"
+        " ON mac = value ORDER BY marks.key DESC, r.rowid DESC LIMIT 1",
+        (json.dumps([mark.hex() for mark in marks]),),
+    )
+    return (row[0], EntryPlace(*row[1:])) if row else None
+
+
+def next_check(database: SqlConnection) -> PendingCheck | None:
+    row = database.row("SELECT journal, record, returns FROM idempotency_checks LIMIT 1")
+    return PendingCheck(*row) if row else None
+
+
+def is_current(database: SqlConnection, check: PendingCheck) -> bool:
+    """Return False if more patches of the record have returned since `check` was read."""
+    sql = "SELECT 1 FROM idempotency_checks WHERE (journal, record, returns) = (?, ?, ?)"
+    return bool(database.value(sql, check))
+
+
+def finish_check(database: SqlConnection, check: PendingCheck) -> None:
+    """Delete `check`, unless more patches of its record have returned meanwhile."""
+    sql = "DELETE FROM idempotency_checks WHERE (journal, record, returns) = (?, ?, ?)"
+    database.execute(sql, check)
 
 
 def stored_running_ms(database: SqlConnection) -> int | None:

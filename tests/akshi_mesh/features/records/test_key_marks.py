@@ -19,7 +19,8 @@ def restore(desk, *writes):
     with desk.database.transaction():
         desk.database.execute("DELETE FROM idempotency_keys")
         for place in (EntryPlace.parse(place) for write in writes for place in write["places"]):
-            note_returned(desk.database, desk.engine.store.log(place.log).name, place.seq, [b""])
+            name = desk.engine.store.log(place.log).name
+            note_returned(desk.database, name, place.seq, [b""], me=name.author)
 
 
 async def test_key_belongs_to_its_caller():
