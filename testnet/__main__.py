@@ -9,6 +9,7 @@ from dataclasses import asdict, replace
 from testnet.world.faults import Plan
 from testnet.world.keep.world import KeepWorld
 from testnet.world.oracle import PromiseBroken
+from testnet.world.restores import RestoreWorld
 from testnet.world.splits.world import SplitWorld
 from testnet.world.trees.world import NODES_MIN, TreeWorld
 from testnet.world.world import World
@@ -55,6 +56,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         "--keep", action="store_true", help="expire entries under outages and full disks"
     )
     journals.add_argument(
+        "--restores", action="store_true", help="repeat keyed additions and appends after restores"
+    )
+    journals.add_argument(
         "--forked", action="store_true", help="make one node sign two conflicting journal histories"
     )
     parser.add_argument(
@@ -67,9 +71,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         "--about", default="", metavar="TEXT", help="print only trace lines that contain TEXT"
     )
     options = parser.parse_args(arguments)
-    if (options.splits or options.keep) and (options.shared or options.nodes < 2):
-        mode = "--splits" if options.splits else "--keep"
-        parser.error(f"{mode} needs at least 2 nodes, and has no tasks for --shared to batch")
+    for mode in ("splits", "keep", "restores"):
+        if getattr(options, mode) and (options.shared or options.nodes < 2):
+            parser.error(f"--{mode} needs at least 2 nodes, and has no tasks for --shared to batch")
     if options.trees and (options.shared or options.nodes < NODES_MIN):
         parser.error(f"--trees needs at least {NODES_MIN} nodes, and has no tasks for --shared")
     return options
@@ -92,11 +96,12 @@ def simulate(arguments: Sequence[str]) -> int:
             again += " --splits" if options.splits else ""
             again += " --trees" if options.trees else ""
             again += " --keep" if options.keep else ""
+            again += " --restores" if options.restores else ""
             print(f"replay: {again}" + (" --consumers" if options.consumers else ""))
             return EXIT_VIOLATION
         if options.trace:
             print("\n".join(world.trace.last(options.trace, about=options.about)))
-        counts = world.counts if isinstance(world, SplitWorld | KeepWorld) else {}
+        counts = world.counts if isinstance(world, SplitWorld | KeepWorld | RestoreWorld) else {}
         facts = " ".join(f"{name}={value}" for name, value in {**asdict(report), **counts}.items())
         print(f"kept: {facts} took={time.perf_counter() - began_s:.2f}s")
     return 0
@@ -109,6 +114,8 @@ def _world(seed: int, options: argparse.Namespace) -> World:
         return TreeWorld(seed, nodes=options.nodes)
     if options.keep:
         return KeepWorld(seed, nodes=options.nodes)
+    if options.restores:
+        return RestoreWorld(seed, nodes=options.nodes)
     plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)
     plan = replace(plan, erasures=options.erasures, records=options.records)
     return World(
