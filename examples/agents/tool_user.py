@@ -14,6 +14,7 @@ In runtime.toml, with your server, and a model as in `model_router.py`:
     name = "calendar"
     url = "https://calendar.example.com/mcp"
     tools = ["events", "add_event"]
+    world = "own"                              # labels never ask for its read-only tools
 
     [risk]
     mcp.arguments.day = "low"                  # so `events` needs no approval

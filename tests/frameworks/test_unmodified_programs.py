@@ -43,6 +43,7 @@ tier = 2
 source = "{folder}"
 command = ["{python}", "official_clients.py"]
 capabilities = {{ inference = true, journal = true, mcp = true, a2a = true }}
+labels = false
 peers.allowed = ["bob/echo"]
 
 [[agents.mcp_servers]]

@@ -69,6 +69,7 @@ base_url = "{url}"
 [[agents]]
 name = "talker"
 source = "talker.py"
+labels = false
 [agents.capabilities]
 inference = true
 a2a = true

@@ -100,7 +100,7 @@ def running_node(server, *, rules="", names=("caller",), process=world.ForkedNod
             name,
             HOSTILE / "caller.wasm",
             capabilities=capabilities,
-            settings="restart_backoff_secs = 0.01",
+            settings="restart_backoff_secs = 0.01\nlabels = false",
         )
         config += RULES.format(url=server.url) + rules
     with world.directory() as directory:

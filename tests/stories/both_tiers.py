@@ -117,6 +117,7 @@ _EVERYTHING = (
     _WEB_AND_FILES
     + "".join(f"capabilities.{name} = true\n" for name in _OTHERS)
     + """
+labels = false
 peers.allowed = ["self/typed*", "self/bare*"]
 journals = {{ allowed = ["inbox{tier}", "board{tier}", "orders{tier}"], \
 writable = ["board{tier}", "orders{tier}"] }}

@@ -27,7 +27,7 @@ from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = [pytest.mark.slow(first=True), needs_jail]
 
-PAYS = 'capabilities.inference = true\nspend.daily = "5.00USD"\n'
+PAYS = 'capabilities.inference = true\nlabels = false\nspend.daily = "5.00USD"\n'
 SMALL = 'environment.REMEMBERS = "load"\nlimits.disk_mb = 8\n'
 LABELLED = """environment.REMEMBERS = "nothing"
 capabilities.http_fetch = true

@@ -38,6 +38,7 @@ source = "../clerk.py"
 [[agents]]
 name = "front"
 source = "../front.py"
+labels = false
 capabilities = { a2a = true, inference = true }
 approval = { a2a = true, inference = false }
 peers = { allowed = ["self/clerk"] }

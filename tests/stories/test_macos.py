@@ -95,7 +95,12 @@ def test_readme_works_on_macos_after_wasm_only_opt_in(python, monkeypatch):
 def caller(name, code, shelf, url):
     """Return an agent that may use all eight capabilities without asking."""
     return agent(
-        name, code, capabilities=ALL_CAPABILITIES, peers=["self/documents"], files=[str(shelf)]
+        name,
+        code,
+        capabilities=ALL_CAPABILITIES,
+        peers=["self/documents"],
+        files=[str(shelf)],
+        settings="labels = false",
     ) + (
         f'[agents.endpoints]\nallowed = ["private {url}"]\n'
         '[agents.spend]\ndaily = "1.00EUR"\nrails = ["ledger"]\n'

@@ -103,11 +103,11 @@ def test_inspect_compares_imports_with_the_configuration(
         "capability": "journal",
         "granted": True,
         "covers": ["the journal 'scribe'"],
-        "approval": "at high risk, waits 5 min",
+        "approval": "at high risk, waits 1 d",
         "rate": "60/min",
     }
     assert met["http-fetch.fetch"]["covers"] == ["api.example.com"]
-    assert met["http-fetch.fetch"]["approval"] == "always, waits 5 min"
+    assert met["http-fetch.fetch"]["approval"] == "always, waits 1 d"
     assert {name for name, function in met.items() if function["granted"]} == {
         "journal.read",
         "http-fetch.fetch",

@@ -63,7 +63,13 @@ def node() -> Iterator[Node]:
 def _config(porter: Path) -> str:
     return "".join(
         (
-            agent("clerk", HOSTILE / "caller.wasm", capabilities=world.ALL_CAPABILITIES) + SPEND,
+            agent(
+                "clerk",
+                HOSTILE / "caller.wasm",
+                capabilities=world.ALL_CAPABILITIES,
+                settings="labels = false",
+            )
+            + SPEND,
             "[agents.approval]\nspend = false\njournal = false\n",
             *(
                 agent(name, HOSTILE / "caller.wasm", capabilities=["spend"]) + SPEND
