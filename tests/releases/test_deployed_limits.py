@@ -28,10 +28,14 @@ def deploy(sender, name, version, *, to):
         sender.command("agents", "add", str(source), "--no-trial")
     file = str(sender.home / f"{name}.akshi")
     sender.command("agents", "pack", name, "--version", version, "--out", file)
-    done = json.loads(sender.command("agents", "deploy", file, "--to", to, "--json"))
-    assert [(target["state"], target["version"]) for target in done["targets"]] == [
-        ("running", version)
-    ]
+    sender.command("agents", "deploy", file, "--to", to)
+
+    def settled():  # the command waits only for a while
+        (target,) = json.loads(sender.command("deploy", "status", name, "--json"))["targets"]
+        return target["state"] != "installing" and target
+
+    target = wait_for(settled)
+    assert (target["state"], target["version"]) == ("running", version)
 
 
 def test_upgrade_widens_no_deployed_agent_and_no_rule(tmp_path):
