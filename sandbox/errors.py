@@ -46,6 +46,11 @@ INVALID_INPUT: Final = "invalid-input"  # the code of a task that failed by its 
 BAD_INPUT_PREFIX: Final = f"akshi:{INVALID_INPUT}: "  # starts a guest's error for such a task
 REJECTED_CODE: Final = "rejected"  # the code of a task to which the agent or a person said no
 REJECTED_PREFIX: Final = f"akshi:{REJECTED_CODE}: "
+_CODE_PREFIXES: Final = {
+    INVALID_INPUT: BAD_INPUT_PREFIX,
+    REJECTED_CODE: REJECTED_PREFIX,
+    "unknown": "akshi:unknown: ",  # the task may or may not have had its effect
+}
 
 
 class SandboxError(AkshiError):
@@ -491,7 +496,7 @@ def read_guest_error(text: str) -> tuple[str, str]:
     ('guest-error', 'fetch: approval-denied')
     """
     text = _DENIAL_WITH_NOTE.sub(r"\1", text)
-    for code, prefix in ((INVALID_INPUT, BAD_INPUT_PREFIX), (REJECTED_CODE, REJECTED_PREFIX)):
+    for code, prefix in _CODE_PREFIXES.items():
         if text.startswith(prefix):
             return code, text.removeprefix(prefix)
     return "guest-error", text

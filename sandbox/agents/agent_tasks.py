@@ -73,6 +73,7 @@ _KILLED_OFTEN = (
 )
 OVERLAPPING_MAX = 2_048  # tasks per agent that wait in memory; excludes parked tasks
 _DATA_CAPABILITIES = frozenset({Capability.DATABASE, Capability.JOURNAL})
+_NO_CALL = -1  # stands for the number of a host call, in a doubt about the whole task
 
 
 class _Intent(Enum):
@@ -158,7 +159,19 @@ class AgentTasks:
             if task.id not in self._unstored:
                 self._turn.give_back(task.id)
         self._count(outcome, began_s)
+        if self.spec.url and isinstance(outcome, AttemptFailed):
+            self._note_abandoned(task, outcome)
         return outcome
+
+    def _note_abandoned(self, task: TaskRun, failure: AttemptFailed) -> None:
+        """Put a `url` agent's task in doubt if it failed here, while its server may complete it."""
+        requests = self._ports.on_cancel
+        if requests is None or not requests.is_kept(task.id):
+            return
+        # A stopped agent continues the task later, and its server's verdict then ends the doubt.
+        is_from_server = failure.code in ("guest-error", REJECTED_CODE)
+        with contextlib.suppress(PortRefused), self._ports.memory.transaction():
+            self._ports.memory.set_in_doubt(task.id, _NO_CALL, is_in_doubt=not is_from_server)
 
     def _count(self, outcome: Outcome, began_s: float) -> None:
         """Update the agent's usage. Only faults of its current code count as failures in a row."""

@@ -28,6 +28,9 @@ class OnCancelPort(Protocol):
     def keep(self, task: TaskRun, request_json: str) -> None:
         """Store the HTTP request to send if `task` is abandoned, in the open transaction."""
 
+    def is_kept(self, task_id: bytes) -> bool:
+        """Return whether the task has stored a request, which shows that a server accepted it."""
+
 
 @dataclass(frozen=True, slots=True)
 class OnCancel(CallWithoutTarget):

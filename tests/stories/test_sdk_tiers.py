@@ -18,7 +18,7 @@ from akshi_mesh.client import InvalidInput, NotCompleted, OutcomeUnknown, Reject
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.agents.running.redaction import without_secrets
 from akshi_mesh.features.task import operations as tasks
-from akshi_mesh.gateways.a2a.events import task_of
+from akshi_mesh.gateways.a2a.events import status_update, task_of
 from sandbox.errors import FaultCode
 from sync.tasks.messages import Failed
 from tests.promises import world
@@ -77,6 +77,8 @@ def test_caller_tells_rejection_failure_and_doubt_apart(tier, code, error, words
     assert shown["status"]["state"] == f"TASK_STATE_{a2a_state}"
     assert shown["metadata"].get("inDoubt", False) == (error is OutcomeUnknown)
     assert ("find out before" in str(shown["status"])) == (error is OutcomeUnknown)
+    streamed = status_update({"id": task["id"], "task": task}, "c")["statusUpdate"]
+    assert ("inDoubt" in streamed.get("metadata", ())) == (error is OutcomeUnknown)
 
 
 def test_agent_sees_the_rejection_of_its_subtask(tier):

@@ -73,9 +73,11 @@ def status_update(event: TaskEvent, context_id: str) -> Json:
     about = {"taskId": event["id"], "contextId": context_id}
     if event["task"] is None:
         status = _status(event["state"], event["at_ms"], about, event["text"], event["question"])
-    else:
-        status = task_of(event["task"])["status"]
-    return {"statusUpdate": {**about, "status": status}}
+        return {"statusUpdate": {**about, "status": status}}
+    update = {**about, "status": task_of(event["task"])["status"]}
+    if event["task"].get("outcome") == "unknown":  # a client of a stream never gets the whole task
+        update["metadata"] = {"inDoubt": True}
+    return {"statusUpdate": update}
 
 
 def cursor_of(event_id: str) -> str:

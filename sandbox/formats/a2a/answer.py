@@ -7,12 +7,15 @@ parts, and readers insert newlines between them, so the chunks are rejoined here
 from itertools import groupby, pairwise
 from typing import Any, Final
 
-from sandbox.formats.a2a.protocol import Json, word_of
+from sandbox.formats.a2a.protocol import FAILED, REJECTED, Json, word_of
 
 PARTS_MAX: Final = 64  # per mesh message
 HISTORY_LENGTH: Final = 4  # messages to request; only the last can be the result
 WHOLE_TEXTS_MAX: Final = 8  # more same-named artifacts are chunks, even without whitespace
 ARTIFACT_NAME: Final = "akshi.artifact"  # in the metadata of a part: docs/spec/agent-abi.md
+# An agent's error that starts with one of these decides its task's outcome: docs/spec/agent-abi.md
+AS_REJECTED: Final = "akshi:rejected: "
+AS_UNKNOWN: Final = "akshi:unknown: "
 _CONTENT: Final = ("text", "raw", "url", "data")
 _ABOUT: Final = ("filename", "mediaType", "metadata")
 _TO_PARTS: Final = frozenset(
@@ -46,8 +49,8 @@ def drop_thoughts(result: Json) -> None:
 def answer_of(result: Json) -> list[Json]:
     """Return the result parts of a message or a completed task.
 
-    The artifacts are the result. If they contain no text, the status message is prepended. If both
-    are empty, the agent's last message in the history is used.
+    The result is the artifacts, and whatever the status message adds to them. If both are empty,
+    the agent's last message in the history is used.
 
     >>> answer_of({"task": {"status": {}, "artifacts": [{"parts": [{"text": "Hel"}, {"text": "lo"}]}]}})
     [{'text': 'Hello'}]
@@ -57,13 +60,13 @@ def answer_of(result: Json) -> list[Json]:
     else:
         task = result["task"]
         parts = _of_artifacts(task.get("artifacts") or [])
-        if not any(part.get("text") for part in parts):
-            said = _parts_in(task["status"].get("message") or {})
-            parts = [part for part in said if part not in parts[:PARTS_MAX]] + parts
+        said = _beyond(_parts_in(task["status"].get("message") or {}), parts)
+        # The artifacts' text has been streamed as the start of the result, so it stays first.
+        parts = parts + said if any("text" in part for part in parts) else said + parts
         last = (task.get("history") or [{}])[-1]
         if not parts and last.get("role") == "ROLE_AGENT":
             parts = _parts_in(last)
-    return (parts if len(parts) <= PARTS_MAX else _gathered(parts)) or [{"text": ""}]
+    return _fitted(parts) or [{"text": ""}]
 
 
 def written_in(task: Json) -> str:
@@ -78,18 +81,52 @@ def progress_of(task: Json) -> str:
     return " ".join(part["text"] for part in said if "text" in part)
 
 
-def question_of(task: Json) -> list[Json]:
-    """Return the question of a task that needs input: its status message, or else its result."""
+def attachments_of(task: Json) -> list[Json]:
+    """Return the files and data in the task's artifacts. Unlike text, they are not streamed."""
+    parts = _of_artifacts(task.get("artifacts") or [])
+    return [part for part in parts if "text" not in part or "filename" in part]
+
+
+def question_of(task: Json, shown: list[Json]) -> list[Json]:
+    """Return the question of a task that needs input.
+
+    It is the status message, with the attachments that are not among those already `shown`.
+    Without a status message, it is the result so far.
+    """
     said = _parts_in(task["status"].get("message") or {})
-    return said[:PARTS_MAX] or answer_of({"task": task})
+    if not said:
+        return answer_of({"task": task})
+    return _fitted(said + _beyond(attachments_of(task), said + shown))
 
 
-def failure_of(task: Json) -> str:
-    """Describe an unsuccessful task by its state and the server's message."""
+def failure_of(task: Json, *, server: str = "") -> str:
+    """Return the agent's error for an unsuccessful task: its outcome, its state and its message.
+
+    As on the mesh, doubt wins over a rejection. A state that A2A does not define proves nothing.
+    """
     status = task["status"]
     said = _parts_in(status.get("message") or {}) or _of_artifacts(task.get("artifacts") or [])
     words = " ".join(part["text"] for part in said if "text" in part)
-    return word_of(status["state"]).replace("-", " ") + (f": {words}" if words else "")
+    state = status["state"]
+    is_in_doubt = (task.get("metadata") or {}).get("inDoubt")
+    if state == REJECTED and not is_in_doubt:
+        return AS_REJECTED + (words or "the server gave no reason")
+    why = ": ".join(filter(None, (server, word_of(state).replace("-", " "), words)))
+    return why if state in FAILED and not is_in_doubt else AS_UNKNOWN + why
+
+
+def _beyond(parts: list[Json], known: list[Json]) -> list[Json]:
+    """Return the parts that repeat none of `known`. Many servers send their result twice."""
+    repeated = set(map(_content_of, known))
+    return [part for part in parts if _content_of(part) not in repeated]
+
+
+def _content_of(part: Json) -> tuple[str, ...]:
+    return tuple(str(part.get(key, "")).strip() for key in (*_CONTENT, "filename"))
+
+
+def _fitted(parts: list[Json]) -> list[Json]:
+    return parts if len(parts) <= PARTS_MAX else _gathered(parts)
 
 
 def _parts_in(holder: Json) -> list[Json]:

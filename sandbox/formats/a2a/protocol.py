@@ -17,6 +17,8 @@ REST: Final = "HTTP+JSON"
 WORKING: Final = "TASK_STATE_WORKING"
 INPUT_REQUIRED: Final = "TASK_STATE_INPUT_REQUIRED"
 COMPLETED: Final = "TASK_STATE_COMPLETED"
+REJECTED: Final = "TASK_STATE_REJECTED"
+FAILED: Final = frozenset({"TASK_STATE_FAILED", "TASK_STATE_CANCELED", "TASK_STATE_AUTH_REQUIRED"})
 RUNNING: Final = frozenset({"TASK_STATE_SUBMITTED", WORKING})  # needs no input from the sender
 
 # Each method with its route in HTTP+JSON, and its name in version 0.3.

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from sandbox.errors import read_guest_error
 from sandbox.formats import guest_json
 from sandbox.formats.a2a import answer, protocol, v0_3
 from sandbox.formats.a2a.answer import answer_of, failure_of
@@ -36,9 +37,27 @@ def task(*artifacts, said=(), history=()):
 
 
 def test_a2a_states_and_limits_match_the_node():
-    assert {protocol.COMPLETED, *protocol.RUNNING} <= set(TaskState)
+    states = {protocol.COMPLETED, protocol.REJECTED, protocol.INPUT_REQUIRED}
+    assert states | protocol.RUNNING | protocol.FAILED == set(TaskState)
     assert [protocol.word_of(state) for state in TaskState] == [state.word for state in TaskState]
     assert answer.PARTS_MAX == guest_json.PARTS_MAX
+
+
+@pytest.mark.parametrize(
+    ("state", "metadata", "code"),
+    [
+        ("REJECTED", {}, "rejected"),
+        ("REJECTED", {"inDoubt": True}, "unknown"),
+        ("CANCELED", {"inDoubt": True}, "unknown"),
+        ("UNSPECIFIED", {}, "unknown"),
+        ("FAILED", {"inDoubt": False}, "guest-error"),
+        ("AUTH_REQUIRED", None, "guest-error"),
+    ],
+)
+def test_failure_has_the_code_of_its_outcome(state, metadata, code):
+    status = {"state": f"TASK_STATE_{state}", "message": {"parts": texts("akshi:unknown: no")}}
+    found, why = read_guest_error(failure_of({"status": status, "metadata": metadata}))
+    assert (found, why.endswith("akshi:unknown: no")) == (code, True)
 
 
 @settings(max_examples=25, derandomize=True)
@@ -68,10 +87,11 @@ def test_excess_parts_are_merged_by_kind():
     assert answer_of(task({"parts": parts})) == [{"text": "a " * 70}, {"data": list(range(70))}]
 
 
-def test_answer_falls_back_to_status_message_and_history():
+def test_answer_has_the_status_message_once_and_falls_back_to_history():
     data = {"data": {"degrees": 3}}
     assert answer_of(task({"parts": [data]}, said=texts("Cold."))) == [*texts("Cold."), data]
-    assert answer_of(task({"parts": texts("Cold.")}, said=texts("Done"))) == texts("Cold.")
+    assert answer_of(task({"parts": texts("Cold.")}, said=texts("Done"))) == texts("Cold.", "Done")
+    assert len(answer_of(task({"name": "a", "parts": texts("Cold.")}, said=texts("Cold.\n")))) == 1
     asked, told = ({"role": role, "parts": texts(role)} for role in ("ROLE_USER", "ROLE_AGENT"))
     assert answer_of(task(history=[asked, told])) == texts("ROLE_AGENT")
     assert answer_of(task(history=[told, asked])) == texts("")

@@ -77,6 +77,10 @@ class CancelRequests:
         if self.database.changes() and self._nursery is not None:
             self._nursery.start_soon(self._follow, task.id)
 
+    def is_kept(self, task_id: bytes) -> bool:
+        sql = "SELECT 1 FROM task_cancel_requests WHERE task_id = ?"
+        return bool(self.database.value(sql, (task_id,)))
+
     async def _follow(self, task_id: bytes) -> None:
         with contained("agent.not_cancelled", id=task_id.hex()):
             with suppress(UnknownTask):

@@ -6,6 +6,9 @@
                         ▼ completed, or CancelTask
 
 A server that does not support streaming is polled.
+
+A batch sends a failed task again. So once the server may have the message, the task only counts as
+failed if the server says so, or exits. After any other trouble, its outcome is unknown.
 """
 
 import base64
@@ -21,8 +24,10 @@ import trio
 from sandbox.errors import ActFailed, MalformedInput, ProtocolBroken
 from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.a2a.answer import (
+    AS_UNKNOWN,
     HISTORY_LENGTH,
     answer_of,
+    attachments_of,
     drop_thoughts,
     failure_of,
     progress_of,
@@ -34,7 +39,12 @@ from sandbox.hostcall import GuestReturned
 from sandbox.pacing.rate import LoopShare
 from sandbox.pacing.signal import Signal
 from sandbox.runtimes.native.loopback import conversation
-from sandbox.runtimes.native.loopback.a2a_link import ANSWER_BYTES_MAX, SERVER, A2ALink
+from sandbox.runtimes.native.loopback.a2a_link import (
+    ANSWER_BYTES_MAX,
+    SERVER,
+    A2ALink,
+    RequestRefused,
+)
 from sandbox.runtimes.native.loopback.calls import HostCalls
 from sandbox.runtimes.native.loopback.tasks import ProgramTask
 
@@ -86,18 +96,19 @@ async def _outcome(server_task: _ServerTask, task: ProgramTask) -> GuestReturned
         text = await _written(task.calls, answer_of(result))
         return GuestReturned(ok=True, text=text, fuel_used=0)
     except MalformedInput as malformed:
-        return _failed(f"its A2A server sent an invalid response: {malformed.why}")
+        why = f"its A2A server sent an invalid response: {malformed.why}"
     except WRONG_SHAPE as malformed:
-        return _failed(f"its A2A server sent an invalid response ({malformed!r:.200})")
+        why = f"its A2A server sent an invalid response ({malformed!r:.200})"
     except ActFailed as refused:
         await server_task.cancel()
         what = "question" if task.is_resting else "long answer"
-        return _failed(f"could not forward the {what} from its A2A server: {refused.fault.why}")
+        why = f"could not forward the {what} from its A2A server: {refused.fault.why}"
     except ProtocolBroken as failure:
-        return _failed(str(failure))
+        why = str(failure)
     except h11.ProtocolError, OSError:
         await trio.sleep(END_S)
-        return _failed("its A2A server closed the connection or sent invalid HTTP")
+        why = "its A2A server closed the connection or sent invalid HTTP"
+    return _failed(AS_UNKNOWN + why if server_task.may_have_run else why)
 
 
 def _failed(why: str) -> GuestReturned:
@@ -121,6 +132,8 @@ class _ServerTask:
         self._message: Json | None = None  # set if the server responds with a plain message
         self._answered: Json | None = None  # the status whose question was last answered
         self._answered_s = -math.inf
+        self._shown: list[Json] = []  # the attachments at the last question
+        self._is_refused = False  # the server answered the last message with an error
         self._streamed_bytes = 0
         self._progress = self._text = ""  # already sent to the sender
         self._begun = trio.Event()
@@ -128,6 +141,11 @@ class _ServerTask:
         self._showing = trio.Lock()
         self._cancelling = trio.Lock()
         self._was_cancelled = False
+
+    @property
+    def may_have_run(self) -> bool:
+        """Whether the server may have completed the task, or may still do so."""
+        return self._link.has_card and not (self._is_refused or self._task.is_resting)
 
     async def result(self) -> Json:
         """Send the task to the A2A server, and return its final Message or Task.
@@ -137,7 +155,11 @@ class _ServerTask:
         message = self._task.facts["message"]
         replies = 0
         while True:
-            await self._link.send(message, self._task.id, self._take)
+            try:
+                await self._link.send(message, self._task.id, self._take)
+            except RequestRefused:
+                self._is_refused = True
+                raise
             while self._is_working():
                 await trio.sleep(max(_POLL_S, len(self._running) / _POLLS_PER_S_MAX))
                 wanted = {"id": self._found["id"], "historyLength": HISTORY_LENGTH}
@@ -193,7 +215,9 @@ class _ServerTask:
         """Relay the server's question to the sender, and return the reply as an A2A Message."""
         await self._show_events()
         self._task.is_resting = True
-        reply = await conversation.ask(self._task.calls, question_of(self._found))
+        question = await _written(self._task.calls, question_of(self._found, self._shown))
+        self._shown = attachments_of(self._found)
+        reply = await conversation.ask(self._task.calls, json.loads(question))
         self._task.is_resting = False
         self._task.on_resume()
         self._answered = self._found["status"]
@@ -231,6 +255,8 @@ class _ServerTask:
             if previous := self._found["status"].get("message"):
                 self._found["history"] = [previous]
             self._found["status"] = update["status"]
+            if (update.get("metadata") or {}).get("inDoubt"):
+                self._found["metadata"] = {"inDoubt": True}
             self._answered = None
         elif update := event.get("artifactUpdate"):
             self._begin(update)

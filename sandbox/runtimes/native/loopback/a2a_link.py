@@ -31,6 +31,7 @@ _REDIRECTS: Final = frozenset({307, 308})  # frameworks use these to add or remo
 _REDIRECTS_MAX: Final = 3
 _SPARE_SOCKETS_MAX: Final = 4  # each counts against the agent's memory limit
 _STREAM: Final = "SendStreamingMessage"
+_TASK_NOT_FOUND: Final = -32001
 _UNSUPPORTED: Final = (-32004, -32601)  # returned by servers that wrongly advertise streaming
 Socket = trio.socket.SocketType
 OnData = Callable[[bytes], Awaitable[bool]]  # consumes a stream chunk; returns True to stop
@@ -56,6 +57,11 @@ class A2ALink:
     def close(self) -> None:
         while self._spare:
             self._spare.pop().close()
+
+    @property
+    def has_card(self) -> bool:
+        """Whether the server's card has been read. Until then, it gets no message."""
+        return self._interface is not None
 
     async def call(self, method: str, params: Json, name: str) -> Json:
         """Wait until the server is listening, then call an A2A method and return its result."""
@@ -107,7 +113,8 @@ class A2ALink:
         headers = [(VERSION_HEADER, server.version), (TASK_HEADER, name)]
         status, answer = await self._fetch("POST", server.url, headers, body, on_data)
         if status != 200:
-            raise ProtocolBroken(SERVER, why=f"status {status}")
+            kind = RequestRefused if 300 <= status < 500 else ProtocolBroken
+            raise kind(SERVER, why=f"status {status}")
         return answer
 
     async def _fetch(
@@ -175,14 +182,21 @@ class A2ALink:
                 return
 
 
-class _MethodUnsupported(ProtocolBroken):
+class RequestRefused(ProtocolBroken):
+    """The A2A server has answered a request with an error, other than that it lost the task."""
+
+
+class _MethodUnsupported(RequestRefused):
     """The A2A server does not support the requested method."""
 
 
 def _result(server: Interface, method: str, answer: Json) -> Json:
     if error := answer.get("error"):
-        kind = _MethodUnsupported if error.get("code") in _UNSUPPORTED else ProtocolBroken
-        raise kind(SERVER, why=str(error["message"]))
+        why = str(error["message"])
+        if error.get("code") == _TASK_NOT_FOUND:
+            raise ProtocolBroken(SERVER, why=why)
+        kind = _MethodUnsupported if error.get("code") in _UNSUPPORTED else RequestRefused
+        raise kind(SERVER, why=why)
     return server.result(method, answer)
 
 

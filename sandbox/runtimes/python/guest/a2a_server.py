@@ -5,6 +5,9 @@ sends a message once. If the node ends meanwhile, it asks the server whether the
 
 An answer of HTTP reaches a guest whole. So it reads the server's task again and again, often while
 that changes, and passes on what is new.
+
+A batch sends a failed task again. So once the server may have the message, the task only counts as
+failed if the server says so. After any other trouble, its outcome is unknown.
 """
 
 import base64
@@ -19,8 +22,10 @@ import akshi
 from server import HIDE_THOUGHTS, URL  # the node writes this module
 
 from sandbox.formats.a2a.answer import (
+    AS_UNKNOWN,
     HISTORY_LENGTH,
     answer_of,
+    attachments_of,
     drop_thoughts,
     failure_of,
     progress_of,
@@ -46,6 +51,7 @@ LATER = {"unavailable", "unknown", "rate-limited"}  # a question may be asked ag
 # fault has no other field, in the agent ABI or in the results stored for replay, so only this word
 # in the reason tells them apart.
 TOO_LONG = "bytes"
+PROXY_ERRORS = {502, 504}
 REDIRECTS = {"GET": {301, 302, 303, 307, 308}, "POST": {307, 308}}  # others would drop the body
 REDIRECTS_MAX = 3
 CHARS_A_PAUSE_MS = 1_000  # the node stores each answer, and 16 MiB of them for one task
@@ -56,18 +62,43 @@ ON_CANCEL = "http://cancel.akshi.internal/"  # sandbox/capabilities/on_cancel.py
 traffic = SimpleNamespace(chars=0, moved={})  # of all answers; where each URL has led to
 
 
+class Refused(akshi.GiveUp):
+    """The server, or a proxy, has refused a request."""
+
+    def __init__(self, why, status):
+        super().__init__(why)
+        self.may_pass = status >= 500 or status == 429
+
+
+class NotCompleted(akshi.GiveUp):
+    """The state of the server's task is known, and the message has the outcome for it."""
+
+
 def answer(task):
     try:
         server = interface()
-        result, is_whole = opened(server, task)
-        if "task" not in result:
-            return akshi.Message(answer_of(result))
-        result = ServerTask(server, task).result(result["task"], is_whole)
-        if "task" in result and result["task"]["status"]["state"] != COMPLETED:
-            raise akshi.GiveUp(f"{URL}: {failure_of(result['task'])}")
-        return answer_of(result)
     except WRONG_SHAPE as wrong:
-        raise akshi.GiveUp(f"{URL} sent no valid answer of A2A ({wrong!r:.200})") from wrong
+        raise akshi.GiveUp(f"{URL} sent an invalid agent card ({wrong!r:.200})") from wrong
+    try:
+        return answer_from(server, task, *opened(server, task))
+    except WRONG_SHAPE as wrong:
+        why = f"{URL} sent no valid answer of A2A ({wrong!r:.200})"
+        raise akshi.GiveUp(AS_UNKNOWN + why) from wrong
+
+
+def answer_from(server, task, result, is_whole):
+    """Return the answer to a task that the server has accepted with `result`."""
+    if "task" not in result:
+        return akshi.Message(answer_of(result))
+    try:
+        result = ServerTask(server, task).result(result["task"], is_whole)
+    except NotCompleted:
+        raise
+    except (akshi.Fault, akshi.GiveUp) as trouble:
+        raise akshi.GiveUp(f"{AS_UNKNOWN}{trouble}") from trouble
+    if "task" in result and result["task"]["status"]["state"] != COMPLETED:
+        raise NotCompleted(failure_of(result["task"], server=URL))
+    return answer_of(result)
 
 
 def interface():
@@ -145,7 +176,7 @@ def arrived(server, task, fault):
         ids = [message.get("messageId") for message in found.get("history") or ()]
         if task.id in ids or task.context_id == task.id:  # then no earlier task has the context
             return found
-    raise akshi.GiveUp(f"{URL} may have got this task, or not: {fault.why}")
+    raise akshi.GiveUp(f"{AS_UNKNOWN}{URL} may have got this task, or not: {fault.why}")
 
 
 class ServerTask:
@@ -157,6 +188,7 @@ class ServerTask:
         self.progress = ""
         self.written = ""
         self.answered = None  # the status with the last question that got its reply
+        self.shown = []  # the attachments at that question
         self.replies = 0
         self.is_cancellable = False
 
@@ -166,7 +198,12 @@ class ServerTask:
             found = self.at_rest(found, is_whole)
             if found["status"]["state"] != INPUT_REQUIRED:
                 return {"task": found}
-            reply = self.task.ask(question_of(found))
+            self.pass_on(found)
+            try:
+                reply = self.task.ask(question_of(found, self.shown))
+            except akshi.Fault as fault:
+                raise NotCompleted(str(fault)) from fault
+            self.shown = attachments_of(found)
             self.answered, self.progress, self.replies = found["status"], "", self.replies + 1
             about = {"taskId": found["id"], "contextId": found["contextId"]}
             result = sent(self.server, reply, f"{self.task.id}-{self.replies}", about)
@@ -189,6 +226,10 @@ class ServerTask:
                 found, is_whole = ask(self.server, "GetTask", wanted), True
             except akshi.Fault as fault:
                 if fault.code not in LATER or TOO_LONG in fault.why:
+                    raise
+                is_whole = False
+            except Refused as refused:
+                if not refused.may_pass:
                     raise
                 is_whole = False
         if found["status"]["state"] == INPUT_REQUIRED:
@@ -279,10 +320,12 @@ def object_in(reply):
 def read(reply):
     """Return the JSON object of an answer, unless it is an error."""
     found = object_in(reply)
-    if found is None:
-        raise akshi.GiveUp(f"{URL} answers with status {reply.status} and no JSON object")
-    error = found.get("error")
-    if error is not None or reply.status != 200:
-        words = error.get("message", "") if isinstance(error, dict) else ""
-        raise akshi.GiveUp(f"{URL} refuses (status {reply.status}): {words}")
-    return found
+    error = (found or {}).get("error")
+    if found is not None and error is None and reply.status == 200:
+        return found
+    is_from_server = isinstance(error, dict) and reply.status not in PROXY_ERRORS
+    if not is_from_server and not 300 <= reply.status < 500:
+        # A proxy also answers like this if it has passed the request on, and got no response.
+        raise akshi.Fault("unknown", f"{URL} answers with status {reply.status} and no result")
+    words = error.get("message", "") if isinstance(error, dict) else "no JSON object"
+    raise Refused(f"{URL} refuses (status {reply.status}): {words}", reply.status)

@@ -53,29 +53,36 @@ class Capitals(AgentExecutor):  # type: ignore[misc]
         raise NotImplementedError
 
 
-@contextmanager
-def python_server(executor: AgentExecutor | None = None) -> Iterator[str]:
+def _application(url: str, executor: AgentExecutor) -> Starlette:
+    card = a2a.AgentCard(
+        name="capitals",
+        description="Says it in capitals",
+        version="1",
+        default_input_modes=["text/plain"],
+        default_output_modes=["text/plain"],
+        capabilities=a2a.AgentCapabilities(streaming=False),
+        supported_interfaces=[
+            a2a.AgentInterface(url=f"{url}/rpc", protocol_binding="JSONRPC", protocol_version="1.0")
+        ],
+    )
+    handler = DefaultRequestHandler(
+        agent_executor=executor, task_store=InMemoryTaskStore(), agent_card=card
+    )
+    routes = [*create_agent_card_routes(card), *create_jsonrpc_routes(handler, rpc_url="/rpc")]
+    return Starlette(routes=routes)
+
+
+def python_server(executor: AgentExecutor | None = None):
     """Run an unmodified server from A2A's Python SDK, with JSON-RPC only. Yield its URL."""
+    return serving(lambda url: _application(url, executor or Capitals()))
+
+
+@contextmanager
+def serving(application_at) -> Iterator[str]:
+    """Run the ASGI application that `application_at` returns for a URL, and yield that URL."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        card = a2a.AgentCard(
-            name="capitals",
-            description="Says it in capitals",
-            version="1",
-            default_input_modes=["text/plain"],
-            default_output_modes=["text/plain"],
-            capabilities=a2a.AgentCapabilities(streaming=False),
-            supported_interfaces=[
-                a2a.AgentInterface(
-                    url=f"{url}/rpc", protocol_binding="JSONRPC", protocol_version="1.0"
-                )
-            ],
-        )
-        handler = DefaultRequestHandler(
-            agent_executor=executor or Capitals(), task_store=InMemoryTaskStore(), agent_card=card
-        )
-        routes = [*create_agent_card_routes(card), *create_jsonrpc_routes(handler, rpc_url="/rpc")]
-        config = uvicorn.Config(Starlette(routes=routes), log_level="error", timeout_keep_alive=600)
+        config = uvicorn.Config(application_at(url), log_level="error", timeout_keep_alive=600)
         server = uvicorn.Server(config)
         thread = Thread(target=server.run, kwargs={"sockets": [listener]})
         thread.start()

@@ -236,3 +236,4 @@ def test_a_message_is_sent_once_even_if_the_node_is_killed(arrived: bool) -> Non
         assert ended["text"] == "paid", ended
     else:
         assert "may have got this task, or not" in ended["why"]
+        assert ended["outcome"] == "unknown"
