@@ -96,8 +96,8 @@ CASES = {
             }
         ),
         (find(["at", ">=", "2027-03-01"], order_by="at"), ["a", "c", "b", "d"]),
-        (find(["at", "<=", "2027-03-31"]), ["a", "b", "c"]),
-        (find(["at", ">", "2027-03-31"]), ["d"]),
+        (find(["at", "<=", "2027-03-31"]), ["a", "b"]),
+        (find(["at", ">", "2027-03-31"]), ["c", "d"]),
         (count(["at", "<=", "2027-03-31T00:00"]), 0),
         (find(["at", ">=", "2027-03"]), INVALID),
         (count(["at", "<", 2028]), INVALID),
@@ -269,6 +269,7 @@ _TYPED = {
         assert ids(("price", "==", Decimal("2.500"))) == ids(("seen", "==", paris)) == ["a", "b"]
         assert ids(("price", "==", "100")) == ids(("price", "in", [100])) == ["c"]
         assert ids(("seen", "<", date(2027, 1, 5)), ("price", "<", 2.6)) == ["a", "b"]
+        assert ids(("seen", "==", date(2027, 1, 4))) == ids(("seen", "==", "2027-01-04")) != []
         assert plain.count(("price", "==", Decimal("2.500"))) == 2
         assert "by value" in refused(items.count, ("price", "in", [1, 2]))
         assert "expected a number" in refused(items.count, ("qty", "<", "few"))

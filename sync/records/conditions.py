@@ -10,11 +10,22 @@ from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from operator import ge, gt, le, lt
 from typing import Any, Final, NamedTuple, Self
 
 from sync.errors import JournalError
 from sync.journal.content import canonical_json
-from sync.records.order import KEY_CHARS, NULL, RANGES, fold, order_key, range_bounds
+from sync.records.order import (
+    DATE_CHARS,
+    INSTANT,
+    KEY_CHARS,
+    NULL,
+    RANGES,
+    fold,
+    is_bare_date,
+    order_key,
+    range_bounds,
+)
 from sync.records.patch import FieldValue, is_field_name
 from sync.records.search import SHOWS, TypedSearch
 
@@ -24,6 +35,7 @@ QUERY_CHARS_MAX: Final = 256 << 10  # of a query's JSON, which is folded on the 
 DEFAULT_BYTES_MAX: Final = 512  # of JSON; it is folded and indexed for each record that lacks it
 CACHED_KEYS: Final = 1_024  # at most 2 MB for each query
 _NUMBERS: Final = (int, float)
+_COMPARISONS: Final = {"<": lt, "<=": le, ">": gt, ">=": ge}
 OPERATORS: Final = ("==", *RANGES, "in", "prefix", "has")
 
 
@@ -244,6 +256,12 @@ def _cached_order_key() -> Callable[[Any], bytes]:
 
 
 def _test_of(name: str, operand: Any, key_of: Callable[[Any], bytes]) -> Callable[[Any], bool]:
+    if name in RANGES and is_bare_date(operand):
+        # 08:00+09:00 on the 31st is on the 31st for whoever wrote it, although not in UTC.
+        compare = _COMPARISONS[name]
+        return lambda value: (
+            key_of(value).startswith(INSTANT) and compare(value[:DATE_CHARS], operand)
+        )
     if name in RANGES:
         low, high = range_bounds(name, operand)
         return lambda value: low <= key_of(value) < high

@@ -38,7 +38,7 @@ _INSTANT: Final = re.compile(
     r"|(?:Z| ?([+-])([01][0-9]|2[0-3])(?::?([0-5][0-9])(?::([0-5][0-9]))?)?)"
     r"(?:\[[!A-Za-z0-9_/+:=.-]{1,64}\]){0,2})?)?"
 )
-_DATE_CHARS: Final = len("2030-01-31")
+DATE_CHARS: Final = len("2030-01-31")
 _DAY: Final = 86_400 << 32  # in an instant's key, whose last 4 bytes are nanoseconds
 _EXPONENT_BIAS: Final = 1 << 15
 _INVERTED: Final = bytes(range(255, -1, -1))
@@ -77,18 +77,25 @@ def class_bounds(key: bytes) -> tuple[bytes, bytes]:
     return key[:1], bytes([key[0] + 1])
 
 
-def range_bounds(operator: str, operand: object) -> tuple[bytes, bytes]:
-    """Return the first key for which a range holds, and the first key beyond those.
+def is_bare_date(value: object) -> bool:
+    """Return whether `value` is a date without a time."""
+    return isinstance(value, str) and len(value) == DATE_CHARS and bool(_instant_key(value))
 
-    A date without a time stands for its whole day in UTC.
+
+def range_bounds(operator: str, operand: object) -> tuple[bytes, bytes]:
+    """Return the first key for which a range may hold, and the first key beyond those.
+
+    The bounds are exact, except for a bare date. That is compared with the date that a value
+    spells, which its key does not show. An offset is less than a day, so a day's margin suffices.
     """
     key = order_key(operand)
-    beyond = key + b"\0"
-    if key.startswith(INSTANT) and len(str(operand)) == _DATE_CHARS:
-        beyond = (int.from_bytes(key) + _DAY).to_bytes(len(key))
     start, end = class_bounds(key)
-    bounds = {"<": (start, key), "<=": (start, beyond), ">": (beyond, end), ">=": (key, end)}
-    return bounds[operator]
+    if is_bare_date(operand):
+        days = {"<": 1, "<=": 2, ">": 0, ">=": -1}[operator]
+        edge = (int.from_bytes(key) + days * _DAY).to_bytes(len(key))
+    else:
+        edge = key + b"\0" if operator in ("<=", ">") else key
+    return (start, edge) if operator.startswith("<") else (edge, end)
 
 
 def text_key(text: str) -> bytes:
@@ -134,10 +141,10 @@ def _instant_key(text: str) -> bytes | None:
     if match is None:
         return None
     try:
-        utc_s = 86_400 * date.fromisoformat(text[:_DATE_CHARS]).toordinal()
+        utc_s = 86_400 * date.fromisoformat(text[:DATE_CHARS]).toordinal()
     except ValueError:
         return None
-    if len(text) == _DATE_CHARS:
+    if len(text) == DATE_CHARS:
         return INSTANT + (utc_s << 32).to_bytes(9)
     hour, minute, second, fraction, sign, offset_hour, offset_minute, offset_second = match.groups(
         "0"

@@ -165,6 +165,8 @@ class TypedQuery:
         """Return the JSON that an equal field has, and whether it has other spellings too."""
         if value is None:
             return None, False
+        if self._types(field).is_only(datetime) and re.fullmatch(TEXT_PATTERNS[date], str(value)):
+            return str(value), True  # the whole day, and not the midnight that the class would read
         stored = self._codec.encode_value(name, value)
         if field.is_transformed:
             condition = condition_for(field, value, stored, is_validated=True)
@@ -186,6 +188,22 @@ class TypedQuery:
         if types.is_only(date) and not re.fullmatch(_INSTANT, str(bound)):
             raise Mismatch((field.attribute, f"expected a date, but got {quoted(bound)}"))
         return bound
+
+
+def misfits_text(misfits: int, matches: int) -> str:
+    """Describe how a total differs from what `find` returns."""
+    return (
+        f"`find` skips {misfits:,} of the {matches:,} records in this total, "
+        "which do not fit the class"
+    )
+
+
+def unchecked_text(matches: int) -> str:
+    """Say that it is not known whether a total differs from what `find` returns."""
+    return (
+        f"the {matches:,} matching records are too many to check against the class, "
+        "so the total includes any that `find` skips"
+    )
 
 
 def _group_key(field: RecordField, value: Any) -> Any:

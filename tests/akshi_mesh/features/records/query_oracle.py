@@ -65,7 +65,7 @@ def holds(value, name, operand):
     if rank(value)[0] != rank(operand)[0]:
         return False
     if rank(operand)[0] == 3 and len(operand) == 10:
-        return RANGES[name](rank(value)[1].astimezone(UTC).date(), rank(operand)[1].date())
+        return RANGES[name](rank(value)[1].date(), rank(operand)[1].date())
     return RANGES[name](rank(value), rank(operand))
 
 

@@ -3,7 +3,9 @@
 import json
 import random
 from contextlib import suppress
+from datetime import date, datetime
 from fractions import Fraction
+from itertools import product
 
 import pytest
 import trio
@@ -18,12 +20,12 @@ from sync.records.conditions import Query
 from tests.akshi_mesh.features.journal.redacting import OTHER_SECRET, PASSWORD, SECRET, set_secrets
 from tests.akshi_mesh.features.journal.world import APP
 from tests.akshi_mesh.features.records.desk import Desk
-from tests.akshi_mesh.features.records.query_oracle import Oracle, uncompared_in
+from tests.akshi_mesh.features.records.query_oracle import RANGES, Oracle, uncompared_in
 
 NUMBERS = [0, 1, 1.0, -2.5, -2.55, 0.1, 0.2, 25, "9.50", 9.5, "-0", "1E+2", 2**63 + 5, 2**63 + 6]
 DATES = ["2030-01-31", "2030-01-31T00:00:00Z", "2030-01-31T01:30:00+02:00", "2030-01-30 23:45"]
 DATES += ["2030-01-31 09:00:00+00", "2030-01-31 23:59:59.5 UTC", "2030-01-30", "2030-02-01"]
-DATES += ["2030-02-01T00:30+01:00[Europe/Paris]"]
+DATES += ["2030-02-01T00:30+01:00[Europe/Paris]", "2030-01-30T20:00-08:00"]
 TEXTS = [
     "Æble",
     "Œuf",
@@ -204,6 +206,23 @@ async def test_ranges_count_what_they_could_not_compare(desk, monkeypatch, how):
             assert uncompared_in(answer["notes"]) == expected, conditions
         omitted += sum(expected.values())
     assert omitted > 50
+
+
+@pytest.mark.parametrize("how", ["scanning", "starting", "walking", "partial"])
+async def test_bare_date_is_compared_with_the_date_that_a_value_spells(desk, monkeypatch, how):
+    use_indexes(monkeypatch, random.Random(how), how)
+    days = ["0001-01-01", "2027-03-30", "2027-03-31", "2027-04-01", "9999-12-31"]
+    times = ["", "T08:00+09:00", "T20:00-08:00", "T00:00+23:59", "T23:59:59.999999-23:59"]
+    values = [day + time for day in days for time in times]
+    for number, value in enumerate([*values, "soon", 7]):
+        await desk.update(f"r{number:02}", {"at": value})
+    for day, (name, compare) in product(days, RANGES.items()):
+        wanted = date.fromisoformat(day)
+        expected = [at for at in values if compare(datetime.fromisoformat(at).date(), wanted)]
+        for order_by in "", "at":
+            found = await all_pages(desk, OWNER, "find", [["at", name, day]], order_by=order_by)
+            assert sorted(record["value"]["at"] for record in found) == sorted(expected)
+        assert (await desk.count([["at", name, day]]))["count"] == len(expected)
 
 
 @pytest.mark.parametrize("how", ["scanning", "starting"])
