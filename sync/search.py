@@ -41,6 +41,7 @@ from sync.journal.content import PATCH_MARK, content_of
 from sync.journal.entry import NONCE_BYTES, Entry, is_erasures
 from sync.journal.redaction import NO_REDACTION, Redaction
 from sync.journal.view import JournalView, ViewedEntry
+from sync.relevance import Relevance
 from sync.storage.database import MEMORY, WAL_BYTES_KEPT, Database, Row
 
 FORMAT: Final = 2  # each index format has its own file name
@@ -531,6 +532,8 @@ class SearchIndex:
     ) -> Ranking:
         """Return the entries most similar to `query`, scored by positive cosine similarity.
 
+        With the built-in embedder, an entry must also pass `Relevance`.
+
         Raises:
             StoreUnreadable: sqlite-vec is not installed.
         """
@@ -552,9 +555,23 @@ class SearchIndex:
                 return Ranking([])
             index.load_vectors()
             ranked = partial(index.rows, sql)
-            hits = _best(source, ranked, (vector, *params, part.depth), limit, now_ms)
+            best = partial(_best, source, ranked, (vector, *params, part.depth), now_ms=now_ms)
+            if isinstance(self._embedder, HashingEmbedder):
+                # Only the best are tested. Otherwise an unrelated query would read every entry.
+                hits = self._relevant(query, best(limit + _SPARE))[: max(0, limit)]
+            else:
+                hits = best(limit)
             last = f"SELECT log << {_SEQ_BITS} | seq {place} 1 OFFSET ?"
             return Ranking(hits, _end(index, last, params, part))
+
+    def _relevant(self, query: str, hits: list[SearchHit]) -> list[SearchHit]:
+        """Test the redacted text, because otherwise a hit would confirm a guess of a secret."""
+        relevance = Relevance(query)
+        return [
+            hit
+            for hit in hits
+            if relevance.is_shared_by(" ".join(_shown(hit.seen.entry, self.redaction)))
+        ]
 
     def places(self, source: Database, nonce: bytes) -> list[tuple[int, int]]:
         """Return (log row ID, sequence number) for each journal entry with ID `nonce`.
@@ -693,9 +710,12 @@ def _searchable(
     """Yield the index and the redacted tag and text of each entry that is not a record's patch."""
     for seq, data in entries:
         if not Entry.field_of(data, "originator").endswith(PATCH_MARK):
-            entry = Entry.parse(data)
-            text = content_of(entry.originator, entry.tag, entry.text).text
-            yield seq, redaction.text(entry.tag), redaction.text(text)
+            yield seq, *_shown(Entry.parse(data), redaction)
+
+
+def _shown(entry: Entry, redaction: Redaction) -> tuple[str, str]:
+    text = content_of(entry.originator, entry.tag, entry.text).text
+    return redaction.text(entry.tag), redaction.text(text)
 
 
 def _end(index: Database, last: str, params: Sequence[Any], part: Part) -> int | None:
