@@ -154,6 +154,8 @@ class MockRecords:
             answer = sum_in(infos, query, options["field"], options["by"])
         else:
             answer = find_in(infos, query, limit=options["limit"], after=options["after"])
+        if "count" in answer:
+            answer["matches"] = answer["count"]
         for note in answer["notes"]:  # a node writes these to the agent's log
             sys.stderr.write(f"warning: {'; '.join(filter(None, note.values()))}\n")
         return {key: value for key, value in answer.items() if key not in ("notes", "position")}

@@ -87,7 +87,7 @@ class GeneratedRecordsMixin[T]:
     def count(
         self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
     ) -> int | dict[Any, int]:
-        """Count the records that meet all conditions, even if they do not fit the class.
+        """Count the records that meet all conditions, and warn how many do not fit the class.
 
         See `AsyncRecords.count`.
         """

@@ -10,10 +10,11 @@ from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from enum import Enum
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast, overload
+from typing import TYPE_CHECKING, Any, Final, cast, overload
 from uuid import UUID, uuid4
 
 from akshi_mesh.api.errors import BadRequest, NotFound, RecordConflict
+from akshi_mesh.api.notices import OF_QUERY
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload, open_file
 from akshi_mesh.client.errors import InvalidRecord, PartlyWritten
@@ -41,7 +42,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
     from akshi_schema.record_defaults import generated_notes
     from akshi_schema.record_limits import Overrun, overrun_of
-    from akshi_schema.record_queries import TypedQuery
+    from akshi_schema.record_queries import TypedQuery, misfits_text, unchecked_text
     from akshi_schema.record_updates import RecordEdit, user_key
     from akshi_schema.records import (
         Record,
@@ -57,7 +58,11 @@ else:
     from sandbox.sdk.python.akshi_schema.plain import Mismatch
     from sandbox.sdk.python.akshi_schema.record_defaults import generated_notes
     from sandbox.sdk.python.akshi_schema.record_limits import Overrun, overrun_of
-    from sandbox.sdk.python.akshi_schema.record_queries import TypedQuery
+    from sandbox.sdk.python.akshi_schema.record_queries import (
+        TypedQuery,
+        misfits_text,
+        unchecked_text,
+    )
     from sandbox.sdk.python.akshi_schema.record_updates import RecordEdit, user_key
     from sandbox.sdk.python.akshi_schema.records import (
         Record,
@@ -69,6 +74,8 @@ else:
         from_info,
         value_with_files,
     )
+
+CHECKED_MAX: Final = 10_000  # records of a total that are read to test their fit, in ten calls
 
 
 class AsyncRecords[T]:
@@ -232,7 +239,7 @@ class AsyncRecords[T]:
     async def count(
         self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
     ) -> int | dict[Any, int]:
-        """Count the records that meet all conditions, even if they do not fit the class.
+        """Count the records that meet all conditions, and warn how many do not fit the class.
 
         With `by`, return a dict from each value of that field to its count, in the order of `find`.
         A tuple of up to three fields gives tuples as keys. A list counts for each of its members.
@@ -241,7 +248,7 @@ class AsyncRecords[T]:
             query = TypedQuery(self._codec, conditions)
             options = query.grouped_by(by) | query.options()
         found = await self._call(operations.count, self.journal, query.conditions, **options)
-        self._report_read(found)
+        await self._report_total(query, found)
         return int(found["count"]) if by is None else query.groups(by, found["groups"])
 
     async def sum(
@@ -258,10 +265,38 @@ class AsyncRecords[T]:
             name = query.summed(field)
             options = query.grouped_by(by) | query.options()
         found = await self._call(operations.sum_, self.journal, name, query.conditions, **options)
-        self._report_read(found)
+        await self._report_total(query, found)
         if by is None:
             return query.total(field, found["sum"])
         return query.groups(by, found["groups"], field)
+
+    async def _report_total(self, query: TypedQuery, total: Mapping[str, Any]) -> None:
+        """Also say how many of its records `find` would skip. The node does not know the class."""
+        matches = total.get("count", 0) if self._codec.kind else 0  # a 0.12 node's sum has none
+        if matches > CHECKED_MAX:
+            text = f"journal {self.journal!r}: {unchecked_text(matches)}"
+            notice = Note(text=text, hint="", subject=f"{OF_QUERY}unchecked")
+            total = {**total, "notices": [*total.get("notices", ()), notice]}
+        self._report_read(total)
+        if 0 < matches <= CHECKED_MAX and (misfits := await self._count_misfits(query)):
+            hint = "`find` names them; correct them with update()"
+            report(self.journal, [{"text": misfits_text(misfits, matches), "hint": hint}])
+
+    async def _count_misfits(self, query: TypedQuery) -> int:
+        options = {"limit": operations.PAGE_MAX, **query.options()}
+        misfits = 0
+        after = None
+        while True:
+            page = await self._call(
+                operations.find, self.journal, query.conditions, after=after, **options
+            )
+            for info in page["records"]:
+                try:
+                    await self._converted(info)
+                except InvalidRecord:
+                    misfits += 1
+            if (after := page["after"]) is None:
+                return misfits
 
     async def history(
         self, record_id: str | UUID, *, undone: bool = False
@@ -449,8 +484,15 @@ class AsyncRecords[T]:
         return self._written([info])[0]
 
     async def _typed(self, info: RecordInfo) -> Record[T]:
+        record = await self._converted(info)
+        if not record.misfit:
+            notes = generated_notes(self._codec, info["value"], record.value)
+            report(self.journal, cast("builtins.list[Note]", notes))
+        return record
+
+    async def _converted(self, info: RecordInfo) -> Record[T]:
         try:
-            record = self._codec.record(info)
+            return self._codec.record(info)
         except Mismatch as mismatch:
             overrun = overrun_of(self._codec, info, mismatch)
             if overrun and await self._has_operations(overrun):
@@ -458,9 +500,6 @@ class AsyncRecords[T]:
             why = f"record {info['id']!r} does not fit {self._codec.kind.__name__}: {mismatch}"
             hint = "correct it with update(), or read it without a class"
             raise InvalidRecord(why, hint=hint) from mismatch
-        notes = generated_notes(self._codec, info["value"], record.value)
-        report(self.journal, cast("builtins.list[Note]", notes))
-        return record
 
     async def _has_operations(self, overrun: Overrun) -> bool:
         patches = []

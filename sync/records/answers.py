@@ -140,12 +140,12 @@ class Totals:
             group.shared.add(value, parse=number_of)
 
     def answer(self) -> Json:
-        """Return the `count` or the `sum`, and with `by` each group's values and total."""
+        """Return the `count` and any `sum`, and with `by` each group's values and total."""
         groups = self._grouping.in_order()
         answer: Json = {"count": self.count}
         if self.summed:
             parts = (group.own for group in (*self._ungrouped, *groups))
-            answer = {"sum": _amount_of(sum(parts, Total()))}
+            answer["sum"] = _amount_of(sum(parts, Total()))
         if self._grouping.names:
             answer["groups"] = [
                 (group.values, _amount_of(group.own + group.shared) if self.summed else group.count)

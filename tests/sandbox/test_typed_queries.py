@@ -142,6 +142,21 @@ def test_typed_queries_agree_with_python_over_the_shown_values(akshi):
         assert parts.sum("price", condition) == sum(part.value.price for part in matches)
 
 
+def test_total_says_how_many_of_its_records_find_skips(akshi, guest, monkeypatch):  # noqa: F811
+    logged = []
+    guest[1].host({"task.log": lambda _, text: logged.append(text) or "{}"}, journal=True)
+    plain, parts = akshi.records("parts"), akshi.records("parts", Part)
+    plain.update_many({f"r{n:03}": {"onHand": 1, "kg": n} for n in range(150)})
+    plain.update_many({"r000": {"onHand": -1}, "r149": {"colors": ["green"]}})
+    assert (parts.count(("kg", ">", 0), ("kg", "<", 149)), plain.count(), logged) == (148, 150, [])
+    assert (parts.count(), parts.sum("qty", ("kg", ">", 0), by="qty")) == (150, {1: 149})
+    assert ("2 of the 150" in logged[0], "1 of the 149" in logged[1]) == (True, True)
+    monkeypatch.setattr("akshi._records.CHECKED_MAX", 149)
+    assert parts.count() == 150
+    assert "150 matching records are too many" in logged[2]
+    assert len(parts.find(limit=150)) == 150 - 2
+
+
 def test_alias_names_the_stored_field(akshi):
     parts = akshi.records("parts", Part)
     parts.update("a", {"qty": akshi.Add(2)})

@@ -5,6 +5,7 @@
 
 import asyncio
 import json
+import logging
 import secrets
 import warnings
 from dataclasses import dataclass
@@ -15,7 +16,15 @@ from uuid import uuid4
 import pytest
 
 import akshi_mesh.client as api
-from akshi_mesh.client import Add, BadRequest, InvalidRecord, NoNode, NotCompleted, RecordConflict
+from akshi_mesh.client import (
+    Add,
+    BadRequest,
+    InvalidRecord,
+    NoNode,
+    NotCompleted,
+    RecordConflict,
+    notices,
+)
 from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.features.records import operations
 from tests import generated_queries, record_cases, record_command_driver
@@ -203,6 +212,34 @@ def test_typed_clients(open_records, program):
 @pytest.mark.parametrize("program", TYPED)
 def test_typed_agents(tier, journal, program):
     tier.run(record_cases.typed_agent_code(journal, program))
+
+
+@dataclass
+class Crate:
+    qty: int
+    name: str
+
+
+def test_typed_total_says_how_many_of_its_records_find_skips(open_records, monkeypatch):
+    logged = []
+    monkeypatch.setattr(logging.getLogger(notices.LOGGER), "filters", [logged.append])
+    monkeypatch.setattr(operations, "PAGE_MAX", 2)
+    plain, crates = open_records(None), open_records(Crate)
+    plain.update_many({f"r{n}": {"qty": n, "name": "a" if n % 4 else None} for n in range(5)})
+    with pytest.warns(RuntimeWarning, match="skips 2 of the 5"):
+        assert crates.count() == 5
+    with pytest.warns(RuntimeWarning, match="skips 1 of the 4"):
+        assert crates.sum("qty", ("qty", ">", 0)) == 10
+    assert (crates.count(("name", "==", "a")), plain.count(), logged) == (3, 5, [])
+    monkeypatch.setattr("akshi_mesh.client.records.CHECKED_MAX", 4)
+    assert crates.count() == 5
+    assert "5 matching records are too many" in logged[0].getMessage()
+
+
+@pytest.mark.parametrize("tier", [1, 2], indirect=True)
+def test_agent_log_says_how_many_records_of_a_total_find_skips(tier, journal):
+    tier.run(record_cases.typed_agent_code(journal, "pages"))
+    assert "skips 1 of the 128" in tier.node.must("agents", "logs", f"plain{tier.number}").out
 
 
 @pytest.mark.parametrize("is_batch", [False, True])

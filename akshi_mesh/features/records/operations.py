@@ -105,11 +105,12 @@ class RecordCount(TypedDict):
 
 
 class RecordSum(TypedDict):
-    """A total. It is decimal text if any term is, or else a float if any term is.
+    """The `sum` of `count` records. It is decimal text if any term is, or else a float if any is.
 
     With `by`, `groups` has each group's values and total.
     """
 
+    count: int
     sum: int | float | str
     groups: NotRequired[list[tuple[list[Any], int | float | str]]]
     notes: list[Note]

@@ -45,7 +45,8 @@ class TaskQuery:
             total = await queries.count(query, redaction, by=by, overlay=overlay)
         self.reads.note_journal(self.context.task.id, call.journal)
         self.reads.warn(self.context, notes_to_show(total))
-        return {key: value for key, value in total.items() if key in ("count", "sum", "groups")}
+        answer = {key: value for key, value in total.items() if key in ("count", "sum", "groups")}
+        return answer | {"matches": total["count"]}
 
     async def _find(self, query: Query, overlay: Json, options: Json) -> Json:
         page, ids = await self.records.queries.find(

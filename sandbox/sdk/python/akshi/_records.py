@@ -11,7 +11,7 @@ from akshi_schema.files import is_file
 from akshi_schema.plain import Mismatch
 from akshi_schema.record_defaults import generated_notes
 from akshi_schema.record_limits import overrun_of
-from akshi_schema.record_queries import FieldCondition, TypedQuery
+from akshi_schema.record_queries import FieldCondition, TypedQuery, misfits_text, unchecked_text
 from akshi_schema.record_updates import RecordEdit, user_key
 from akshi_schema.records import (
     Record,
@@ -29,6 +29,7 @@ from akshi._journal import Journal
 from akshi._task import task
 
 RecordFile = akshi_schema.files.File
+CHECKED_MAX = 1_000  # records of a total that are read to test their fit, in ten host calls
 
 
 class RecordConflict(Fault):
@@ -158,7 +159,7 @@ class Records[T]:
     def count(
         self, *conditions: FieldCondition, by: str | tuple[str, ...] | None = None
     ) -> int | dict[Any, int]:
-        """Count the records that meet all conditions, even if they do not fit the class.
+        """Count the records that meet all conditions, and log how many do not fit the class.
 
         With `by`, return a dict from each value of that field to its count, in the order of `find`.
         A tuple of up to three fields gives tuples as keys. A list counts for each of its members.
@@ -166,6 +167,7 @@ class Records[T]:
         query = TypedQuery(self._codec, conditions)
         request = {"conditions": query.conditions, **query.grouped_by(by)}
         found = self._ask("count", **request, **query.options())
+        self._log_misfits(query, found)
         return int(found["count"]) if by is None else query.groups(by, found["groups"])
 
     def sum(
@@ -179,9 +181,36 @@ class Records[T]:
         query = TypedQuery(self._codec, conditions)
         request = {"field": query.summed(field), "conditions": query.conditions}
         found = self._ask("sum", **request, **query.grouped_by(by), **query.options())
+        self._log_misfits(query, found)
         if by is None:
             return query.total(field, found["sum"])
         return query.groups(by, found["groups"], field)
+
+    def _log_misfits(self, query: TypedQuery, total: Json) -> None:
+        """Say how many records of a total `find` would skip. The node does not know the class."""
+        matches = total.get("matches")  # absent when a task of release 0.12 replays its calls
+        if not (matches and self._codec.kind):
+            return
+        if matches > CHECKED_MAX:
+            self._warn_once(unchecked_text(matches))
+            return
+        request = {"conditions": query.conditions, **query.options(), "limit": matches}
+        misfits = 0
+        after = None
+        while True:
+            page = self._ask("find", **request, after=after)
+            misfits += sum(not self._fits(info) for info in page["records"])
+            if (after := page["after"]) is None:
+                break
+        if misfits:
+            self._warn_once(misfits_text(misfits, matches))
+
+    def _fits(self, info: Json) -> bool:
+        try:
+            self._converted(info)
+        except Mismatch:
+            return False
+        return True
 
     def history(self, record_id: str | UUID, *, undone: bool = False) -> builtins.list[RecordPatch]:
         """Return the writes of a record that count, in order of arrival.
@@ -293,8 +322,15 @@ class Records[T]:
         return None if info is None else value_with_files(info)
 
     def _typed(self, info: Json) -> Record[T]:
+        record = self._converted(info)
+        if not record.misfit:
+            for note in generated_notes(self._codec, info["value"], record.value):
+                self._warn_once(f"{note['text']}; {note['hint']}")
+        return record
+
+    def _converted(self, info: Json) -> Record[T]:
         try:
-            record = self._codec.record(info)
+            return self._codec.record(info)
         except Mismatch as mismatch:
             overrun = overrun_of(self._codec, info, mismatch)
             patches = []
@@ -306,11 +342,11 @@ class Records[T]:
                     return overrun.record
                 after = page["after"]
             raise
-        for note in generated_notes(self._codec, info["value"], record.value):
-            if note["text"] not in self._logged:
-                self._logged.add(note["text"])
-                task.log("warning", f"journal {self.journal!r}: {note['text']}; {note['hint']}")
-        return record
+
+    def _warn_once(self, text: str) -> None:
+        if text not in self._logged:
+            self._logged.add(text)
+            task.log("warning", f"journal {self.journal!r}: {text}")
 
     def _fitting(self, info: Json) -> Record[T] | None:
         try:
