@@ -8,12 +8,13 @@ import pytest
 from akshi_mesh.features.agents.packages.format import read_package
 from tests.releases import application_home
 from tests.releases.copies_home import LISTEN
-from tests.releases.nodes import FIXTURES, Node, unpack_home, wait_for
+from tests.releases.nodes import FIXTURES, Node, oldest_and_newest, unpack_home, wait_for
 from tests.releases.record import dialling
 
 pytestmark = pytest.mark.slow("processes")
 
-RELEASES = sorted(path.parent.name for path in FIXTURES.glob(f"*/{application_home.FACTS}"))
+RECORDED = [path.parent.name for path in FIXTURES.glob(f"*/{application_home.FACTS}")]
+RELEASES = oldest_and_newest(RECORDED, others=pytest.mark.job("night"))
 
 
 @pytest.fixture(scope="module", params=RELEASES)
