@@ -103,14 +103,9 @@ def test_first_chat_after_the_upgrade_reports_the_private_facts(tmp_path):
 def test_waiting_task_resumes_without_repeating_a_prompt_or_an_effect(release, tmp_path):
     with running(release, tmp_path) as found:
         found.phone.see(assistant_home.UNSENT)
-        requests = []
-        while "Both are done." not in (message := found.phone.see())["text"]:
-            if message["buttons"]:
-                requests.append(message["text"])
-                found.phone.approve(message)
+        found.phone.approve(found.phone.see(assistant_home.WAITING_FACT))  # the release's message
+        found.phone.see("Both are done.")
 
-        (request,) = requests
-        assert assistant_home.WAITING_FACT in request
         assert found.node.answer(found.recorded["waiting_task"]) == "Both are done."
         assert len(found.model.prompts) == 1
         reminders = [row["text"] for row in found.node.post("schedule_list")]

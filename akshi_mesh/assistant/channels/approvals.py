@@ -203,11 +203,12 @@ class ChatApprovals:
     async def _decide(self, approval: str, word: str, *, is_button: bool = False) -> str:
         """Answer the open requests of a message, each with the hash that the message showed."""
         requests = ShownRequests.parse(approval)
-        hashes = requests.hashes
         try:
-            infos = [await self._node.call(approvals.show, reference) for reference in hashes]
+            infos = [await self._node.call(approvals.show, shown) for shown in requests.hashes]
         except NotFound:
             return NO_LONGER_OPEN
+        # A message that release 0.6 stored names this node `self`, and not by its DID.
+        hashes = dict(zip(map(_reference, infos), requests.hashes.values(), strict=True))
         # After a crash, this may be the very message that answered the request.
         if not (pending := [_reference(info) for info in infos if not outcome_of(info)]):
             return " ".join((NO_LONGER_OPEN, *dict.fromkeys(map(outcome_of, infos))))
