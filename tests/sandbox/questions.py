@@ -53,6 +53,7 @@ def question(**changes: Any) -> Question:
         "summary": "GET https://api.example.com/prices",
         "target": "https://api.example.com/prices",
         "risk": Risk.of([RiskRatedField("http_fetch.method.GET", Tier.MEDIUM, 10)]),
+        "timeout_s": 300,
         "task_id": task_id,
         "number": number,
     }

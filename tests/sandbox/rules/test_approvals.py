@@ -57,7 +57,7 @@ def test_rule_requires_approval_at_or_above_its_tier(when: str, asks: set[str]) 
 
 
 def test_default_rule_asks_for_high_risk() -> None:
-    assert ApprovalRule("high", 300, 1) == RULE_DEFAULT
+    assert ApprovalRule("high", 24 * 3_600, 1) == RULE_DEFAULT
 
 
 @pytest.mark.parametrize(
