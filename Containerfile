@@ -5,6 +5,13 @@ RUN python3 -m venv /opt/akshi
 COPY . /src
 RUN /opt/akshi/bin/pip install --no-cache-dir --no-deps --require-hashes -r /src/requirements.lock
 RUN /opt/akshi/bin/pip install --no-cache-dir --no-deps --no-build-isolation /src
+# The engine in wasmtime's wheel has known flaws, so build the patched one (20 CPU-minutes).
+# `--build-arg ENGINE=wheel` skips that. See SECURITY.md.
+ARG ENGINE=patched
+COPY --from=rust:1.100-slim /usr/local/cargo /usr/local/cargo
+COPY --from=rust:1.100-slim /usr/local/rustup /usr/local/rustup
+RUN [ "$ENGINE" = wheel ] || { apt-get update && apt-get install -y --no-install-recommends cmake gcc libc6-dev; }
+RUN [ "$ENGINE" = wheel ] || PATH=/usr/local/cargo/bin:$PATH RUSTUP_HOME=/usr/local/rustup /opt/akshi/bin/akshi-node advisories build-engine
 
 FROM python:3.14-slim
 # The base image has no bytecode and the node cannot save any, so each process would compile it again.

@@ -15,7 +15,7 @@ GUEST_PACKAGES := busybox cpio e2fsprogs mmdebstrap openssh-client qemu-system-a
 .PHONY: help setup install demo quick test format docs dev lint typecheck reference docs-serve lock clean
 .PHONY: test-all test-ci test-unit test-processes test-stories test-extended test-releases test-frameworks test-libraries
 .PHONY: test-recipes test-conformance test-microvm test-nat test-vms test-nightly simulate verify
-.PHONY: test-native-libraries test-services test-month test-photos test-soak test-whisper test-libreoffice coverage mutation bench bench-models microvm check-advisories test-engine record-release security-release
+.PHONY: test-native-libraries test-services test-month test-photos test-soak test-whisper test-libreoffice coverage mutation bench bench-models microvm check-advisories engine-wheel test-engine record-release security-release
 
 # Included before the rules, because their prerequisites use its variables.
 include tests/tools.mk
@@ -217,8 +217,13 @@ bench-models: $(DEV) ## judge the assistant on everyday requests with two small 
 check-advisories: $(RUNTIME) ## fail if a known wasmtime advisory affects a node
 	$(BIN)/akshi-node advisories check --shipped
 
+# Needs Rust, CMake and a C compiler. The machines that install the wheel need none of them.
+engine-wheel: $(RUNTIME) ## build the patched wasmtime engine as a wheel in dist/
+	$(BIN)/python .ci/engine_wheel.py dist
+
 # Needs Rust, and is too slow for CI. `akshi-node advisories remove-engine` switches back.
-test-engine: $(DEV) ## build the patched wasmtime engine, switch to it, and test the sandbox
+test-engine: $(DEV) ## build the patched wasmtime engine, test its wheel, switch to it, and test the sandbox
+	$(BIN)/python -m pytest --slow engine
 	$(BIN)/akshi-node advisories build-engine
 	$(BIN)/akshi-node advisories check
 	$(BIN)/python -m pytest tests/sandbox/worker/test_*.py tests/sandbox/wasi/test_*.py \

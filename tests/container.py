@@ -8,7 +8,8 @@ mount and process namespaces of its own, and runs as root:
 The base image is only modeled, and this machine must be Debian. As in the real image, `python3` is
 in /usr/local/bin and not in /usr/bin. It links to the interpreter that runs this program, which
 every user must be able to read. Everything else is this machine's, so the model does not notice a
-step or a library that needs a package that is missing from the real image.
+step or a library that needs a package that is missing from the real image. The model
+has no Rust, and builds with `ENGINE=wheel`.
 """
 
 import json
@@ -25,6 +26,8 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 LAYERS = Path("/dev/shm")
 BASE_IMAGE = "python:3.14-slim"
+RUST_IMAGE = "rust:1.100-slim"
+BUILD_ARGUMENTS = {"ENGINE": "wheel"}
 BASE_PATH = "/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin"
 TIMEOUT_S = 120.0
 # Otherwise, pip would compile thousands of modules, of which a node needs few. (In the environment,
@@ -101,6 +104,11 @@ def build(text: str) -> Stage:
             case "RUN":
                 done = stage.run(["/bin/sh", "-ec", rest])
                 assert done.returncode == 0, f"{rest}\n{done.stdout[-2000:]}{done.stderr[-2000:]}"
+            case "ARG":
+                name = rest.partition("=")[0]
+                stage.environment[name] = BUILD_ARGUMENTS[name]
+            case "COPY" if rest.startswith(f"--from={RUST_IMAGE} "):
+                pass
             case "COPY":
                 copy(rest.split(), stage, stages)
             case "ENV":

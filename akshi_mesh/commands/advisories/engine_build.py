@@ -28,13 +28,18 @@ _UNCHANGED: Final = "the engine was not changed"
 
 def check_prerequisites() -> None:
     """Raise `CommandFailed` now for whatever would fail during or after the long build."""
+    require_tools()
+    _require_writable()
+
+
+def require_tools() -> None:
+    """Raise `CommandFailed` unless the compilers are installed."""
     missing = [name for name in _TOOLS if find_program(name, os.environ) is None]
     if missing:
         raise CommandFailed(
             f"could not build the engine: {', '.join(missing)} not found",
             hint="; ".join(_TOOLS[name] for name in missing),
         )
-    _require_writable()
 
 
 def build_library(workspace: Path) -> Path:
@@ -71,6 +76,12 @@ def build_library(workspace: Path) -> Path:
     return Path(libraries[-1])
 
 
+def describe(library: bytes) -> BuiltEngine:
+    """Return the manifest of a `library` that `build_library` has built."""
+    sha256 = hashlib.sha256(library).hexdigest()
+    return BuiltEngine(buildable_engine().number, metadata.version("wasmtime"), sha256)
+
+
 def install(library: Path) -> BuiltEngine:
     """Copy `library` into this Python environment, verify it, and select it for new processes.
 
@@ -79,15 +90,14 @@ def install(library: Path) -> BuiltEngine:
     """
     try:
         data = library.read_bytes()
-        sha256 = hashlib.sha256(data).hexdigest()
-        built = BuiltEngine(buildable_engine().number, metadata.version("wasmtime"), sha256)
+        built = describe(data)
         is_new = not built.path.exists()
         # The node may run as another user than the one who installed it.
         engine_folder().mkdir(exist_ok=True)
         engine_folder().chmod(0o755)
         replace_file(built.path, data, mode=0o755)
         try:
-            _verify(built)
+            verify(built.path)
         except BaseException:
             if is_new:
                 built.path.unlink()
@@ -111,10 +121,10 @@ def deselect() -> bool:
     return True
 
 
-def _verify(built: BuiltEngine) -> None:
-    check = run_installer(
-        "the engine's test", [*_VERIFY, str(built.path), built.version], folder=engine_folder()
-    )
+def verify(library: Path) -> None:
+    """Check the version of `library`, and run a test agent with it. Raises `CommandFailed`."""
+    command = [*_VERIFY, str(library), buildable_engine().number]
+    check = run_installer("the engine's test", command, folder=library.parent)
     if check.returncode:
         why = check.stderr.strip().rpartition("\n")[2] or f"exit code {check.returncode}"
         raise CommandFailed(
