@@ -222,7 +222,7 @@ class Tool:
         )
         for name in self.names:
             if found := shutil.which(name, path=os.pathsep.join(filter(None, directories))):
-                return found
+                return str(Path(found).absolute())  # it runs in another directory
         raise ToolMissing(f"{self.names[0]} is not installed on this machine", hint=self.install)
 
 

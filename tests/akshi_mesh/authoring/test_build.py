@@ -1,6 +1,7 @@
 """`agents new` and `agents build` report a missing tool or bad input in one actionable line."""
 
 import json
+import os
 import sys
 import tomllib
 from pathlib import Path
@@ -85,6 +86,17 @@ def test_build_does_not_write_through_symlink_in_project(
     monkeypatch.setattr(build, "build", lambda _: b"built")
     main(["agents", "build", str(project.directory)])
     assert (mine.read_text(), project.output.read_text()) == ("my notes", "built")
+
+
+@pytest.mark.parametrize(("start", "directory"), [("", "garage"), ("garage", "."), ("garage", "")])
+def test_project_tool_is_found_from_any_folder(tmp_path, monkeypatch, start, directory):
+    project = begin("garage", "js", tmp_path / "garage")
+    script = "open('component.wasm', 'wb').write(b'built')"
+    tool(project.directory / "node_modules/.bin/componentize-qjs", script)
+    tool(tmp_path / "bin/node", "")
+    monkeypatch.chdir(tmp_path / start)
+    monkeypatch.setenv("PATH", os.path.relpath(tmp_path / "bin"))
+    assert build.build(open_project(Path(directory))) == b"built"
 
 
 def test_too_large_component_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
