@@ -56,7 +56,7 @@ def answer(task):
             akshi.agent(agent.answer)
         except TypeError as mistake:
             return str(mistake)
-    if signature := getattr(getattr(agent, "answer", None), "__dict__", {}).get("_akshi_signature"):
+    if signature := akshi._agent.signature_of(getattr(agent, "answer", None)):
         return signature.schemas["input_schema"].get("$comment", "")
     return ""
 """

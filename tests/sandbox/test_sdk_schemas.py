@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from enum import Enum, IntEnum, StrEnum
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NewType
 from uuid import UUID
 
 import pytest
@@ -24,6 +24,14 @@ from tests.strict_providers import Refused, check_schema
 MODELS = {"openai": "gpt-4.1", "gemini": "gemini-3-flash", "kimi": "kimi-k3"}
 Color = StrEnum("Color", ["red", "blue"])
 Level = IntEnum("Level", ["low", "high"])
+Side = Enum("Side", {"left": "left"})
+Sku = NewType("Sku", str)
+type Many[T] = list[T]
+
+
+@dataclass
+class Part:
+    parts: Many[Part]
 
 
 @dataclass
@@ -53,6 +61,8 @@ CASES = [
     (dict, [{"a": [1]}], [[]]),
     (dict[str, Any], [{"a": [1]}], [[]]),
     (dict[str, Literal["a"]], [{"k": "a"}], [{"k": "b"}]),
+    (Side, ["left"], ["right"]),
+    (Many[Sku], [["A-1"]], [[1]]),
     (Order, [{"size": "small", "extras": [1]}], [{"size": "tiny", "extras": []}]),
 ]
 KEYWORDS = st.sampled_from(["type", "enum", "items", "anyOf", "properties", "description"])
@@ -185,9 +195,33 @@ def test_malformed_schema_is_adapted_without_an_error_and_is_not_modified(schema
     assert json.dumps(schema) == before
 
 
-def test_enum_class_is_refused_when_the_tool_is_made(guest):
-    with pytest.raises(TypeError, match="no JSON schema"):
-        guest[0].Assistant("Help.", tools=[function_taking(Enum("Side", ["left"]))])
+@pytest.mark.parametrize(
+    ("kind", "sent", "value"),
+    [
+        (Side, "left", Side.left),
+        (Many[Side], ["left"], [Side.left]),
+        (dict[int, Sku], {"1": "A-1"}, {1: "A-1"}),
+        (Part, {"parts": [{"parts": []}]}, Part([Part([])])),
+    ],
+    ids=str,
+)
+def test_tools_and_answers_take_the_types_of_a_typed_agent(guest, kind, sent, value):
+    received = []
+
+    def take(value: kind):
+        received.append(value)
+
+    answer = sent if isinstance(sent, dict) else {"answer": sent}
+    model = Model([[("take", {"value": sent})], json.dumps(answer)])
+    assert (run(guest, model, tools=[take], returns=kind), received) == (value, [value])
+    check_everywhere(model.prompts[0]["tools"][0]["inputSchema"])
+
+
+def test_value_that_only_its_type_refuses_is_explained_to_the_model(guest):
+    model = Model([[("take", {"value": {"one": 1}})], '{"one": 1}', '{"1": 1}'])
+    kind = dict[int, int]
+    assert run(guest, model, tools=[function_taking(kind)], returns=kind) == {1: 1}
+    assert "value['one']: expected an integer" in model.results[0].replace('"', "'")
 
 
 def test_every_tool_of_the_builtin_assistant_has_a_schema_for_every_provider(guest, monkeypatch):
@@ -239,10 +273,10 @@ def test_tool_takes_a_type_that_is_written_as_text(guest, value):
             tool_receives(kind, [invalid])
 
 
-def test_tool_does_not_convert_keys_or_numbers(guest):
-    schema, received = tool_receives(dict[date, float], {"soon": 1})
+def test_tool_gets_keys_and_numbers_of_their_declared_types(guest):
+    schema, received = tool_receives(dict[date, float], {"2027-01-31": 1})
     assert schema == {"type": "object", "additionalProperties": {"type": "number"}}
-    assert repr(received) == "{'soon': 1}"
+    assert repr(received) == repr({date(2027, 1, 31): 1.0})
 
 
 def test_tool_takes_a_tag_without_init(guest):

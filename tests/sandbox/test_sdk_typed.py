@@ -7,6 +7,7 @@ import sys
 from dataclasses import dataclass, field, make_dataclass
 from datetime import date
 from decimal import Decimal
+from types import ModuleType
 from typing import Any, Literal
 
 import pytest
@@ -347,3 +348,54 @@ def test_agent_that_cannot_take_only_a_file_names_the_signature_that_can(akshi, 
 
     for answer in (needs_input, cannot_see_files):
         assert "_: None, task: akshi.Task" in run(akshi.typed(answer), {"raw": "AA=="})
+
+
+LATE_NAMES = """
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import akshi
+
+if TYPE_CHECKING:
+    from akshi import Task
+
+type Many[T] = list[T]
+
+@akshi.typed
+def answer(lines: Many[Line], task: Task) -> Many[Many[int]]:
+    return [[line.count for line in lines], [len(task.parts)]]
+
+@dataclass
+class Line:
+    count: int
+    parts: Many[Line] | None = None
+"""
+
+
+def module_of(source, monkeypatch):
+    module = ModuleType("late_agent")
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    exec(source, vars(module))
+    return module
+
+
+@pytest.mark.parametrize("start", ["", "from __future__ import annotations"])
+def test_types_may_be_generic_aliases_or_be_defined_later(run, monkeypatch, start):
+    answer = module_of(start + LATE_NAMES, monkeypatch).answer
+    assert run(answer, {"data": [{"count": 2, "parts": [{"count": 1}]}]}) == [{"data": [[2], [1]]}]
+    assert "expected an integer" in run(answer, {"data": [{"count": "two"}]})
+
+
+def test_input_type_that_is_never_defined_is_named(akshi, monkeypatch):
+    answer = module_of(LATE_NAMES.replace("class Line", "class Other"), monkeypatch).answer
+    with pytest.raises(TypeError, match="'Line' is not defined"):
+        akshi.agent(answer)
+
+
+def test_recursive_alias_is_refused(akshi):
+    type Tree = list[Tree] | dict[str, Tree] | int
+
+    def answer(tree: Tree) -> int: ...
+
+    with pytest.raises(TypeError, match="Tree contains itself"):
+        akshi.typed(answer)

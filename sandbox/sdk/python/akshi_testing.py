@@ -548,7 +548,7 @@ def _native_libraries(agent: ModuleType) -> set[str]:
     """Return the well-known libraries in the agent's main module that tier 1 cannot run."""
     modules = filter(None, map(inspect.getmodule, list(vars(agent).values())))
     found = {module.__name__.partition(".")[0] for module in modules} & _NATIVE_LIBRARIES
-    signature = getattr(agent.answer, "_akshi_signature", None)
+    signature = sys.modules["akshi._agent"].signature_of(agent.answer)
     return found | {"pydantic"} if getattr(signature, "has_models", False) else found
 
 

@@ -1,8 +1,11 @@
 """Call an `answer` function with a task, and encode its result."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import is_dataclass
+from functools import cache, partial
 from types import CoroutineType
+from typing import Any
 
 from akshi_values import (
     BAD_INPUT_PREFIX,
@@ -40,8 +43,20 @@ def typed[**Parameters, ResultT](
     """
     from akshi_schema.typed_agent import TypedSignature
 
-    vars(answer)["_akshi_signature"] = TypedSignature(answer)
+    signature = vars(answer)["_akshi_signature"] = cache(partial(TypedSignature, answer))
+    with suppress(NameError):  # the type may be defined further down; `agent` tries again
+        signature()
     return answer
+
+
+def signature_of(answer: object) -> Any:
+    """Return the `TypedSignature` of a function from `typed`, or None. Raises TypeError."""
+    read = getattr(answer, "__dict__", {}).get("_akshi_signature")
+    try:
+        return read and read()
+    except NameError as error:
+        why = f"the types of answer() must exist at run time, but {error}"
+        raise TypeError(why) from None
 
 
 def agent(answer: Callable[..., object]) -> type:
@@ -57,7 +72,7 @@ def agent(answer: Callable[..., object]) -> type:
         TypeError: `answer` is not a function that takes a task.
     """
     check_declaration(answer)
-    signature = getattr(answer, "__dict__", {}).get("_akshi_signature")
+    signature = signature_of(answer)
 
     class WitWorld:
         def run(self, task: str) -> str:

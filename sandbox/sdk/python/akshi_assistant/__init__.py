@@ -115,7 +115,7 @@ class Assistant:
         Args:
             instructions: The system prompt.
             tools: Annotated functions, `akshi.mcp.tools(server)` or `akshi.agents(target)`.
-                A parameter may be a JSON type, Literal, dataclass, date, time, Decimal or UUID.
+                A parameter may have any type that a typed agent can take.
             returns: The type of the answer, such as a dataclass.
             model: The name of a route configured on the node.
             memory: A journal tag under which to remember earlier exchanges with each caller.

@@ -11,6 +11,7 @@ from akshi_assistant.node import Reporter
 from akshi_assistant.prompt import Prompt
 from akshi_assistant.window import Window
 from akshi_schema import object_schema, portable, problem_in, schema_of, value_of
+from akshi_schema.plain import Mismatch
 from akshi_values import GiveUp, Json, Reply
 
 PAID_TOKENS_MAX = 200_000  # per run, unless `max_tokens` is set
@@ -203,10 +204,13 @@ class Run:
         except ValueError as malformed:
             return None, f"Your answer is not JSON ({malformed}). Answer with the JSON alone."
         problem = problem_in(value, self._settings.schema, "your answer")
-        if problem is not None:
-            return None, f"Correct your answer: {problem}. Answer with the whole JSON again."
-        value = value["answer"] if self._settings.is_wrapped else value
-        return value_of(self._settings.returns, value), None
+        if problem is None:
+            value = value["answer"] if self._settings.is_wrapped else value
+            try:
+                return value_of(self._settings.returns, value), None
+            except Mismatch as mismatch:
+                problem = str(mismatch)
+        return None, f"Correct your answer: {problem}. Answer with the whole JSON again."
 
 
 def _guessed_tokens(messages: list[Json]) -> int:

@@ -1,29 +1,27 @@
-"""Derive JSON schemas from Python types, and validate and convert values against them.
+"""Describe Python types to a language model, and validate what it writes.
 
-`schema_of` describes a type, for validation. `portable` writes the same constraint for a model.
-This module serves a model's tools. Typed agents support more types: start with `typed_agent.py`.
+`convert.py` knows the types. `schema_of` restates its schemas with the keywords that models are
+given, and `portable` spells those out for strict providers. For typed agents, start with
+`typed_agent.py`.
 """
 
 import json
-import types
 from collections.abc import Callable
-from contextlib import suppress
-from dataclasses import MISSING, fields, is_dataclass
-from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
+from dataclasses import MISSING
+from typing import Any
 
-from .hints import is_model, is_tag, model_in
+from .hints import model_in
+from .plain import Mismatch
 
 Json = dict[str, Any]
 
-_UNIONS = (Union, types.UnionType)
-_PLAIN: dict[object, str] = {
+_JSON_TYPES: dict[type, str] = {
     str: "string",
     int: "integer",
     float: "number",
     bool: "boolean",
     list: "array",
     dict: "object",
-    None: "null",
     type(None): "null",
 }
 # For each JSON type: a check, and its name in feedback to a model. Note that bool subclasses int.
@@ -40,57 +38,42 @@ _ANY_ARRAY_DEPTH = 2  # levels of arrays whose items have types; enough for a ta
 
 
 def schema_of(kind: Any) -> Json:
-    """Return the JSON schema for a primitive, date, list, dict, Literal, union, dataclass or model.
+    """Return the JSON schema of any type that a typed agent can take. Raises TypeError."""
+    from .convert import model_shape  # an agent without tools or types does not need this import
 
-    `Annotated[int, "in euros"]` adds a description.
+    return _restated(model_shape(kind).schema)
 
-    Raises:
-        TypeError: The type cannot be represented in JSON.
-    """
-    origin = get_origin(kind)
-    parts = get_args(kind)
-    if kind is Any:
-        return {}
-    if origin is Annotated:
-        return schema_of(parts[0]) | {"description": " ".join(map(str, parts[1:]))}
-    if is_model(kind):
+
+def _restated(schema: Json) -> Json:
+    """Return a shape's schema without references, and without keywords that providers refuse."""
+    from .convert import TEXT_PATTERNS, shape_of
+
+    described = {"description": schema["description"]} if "description" in schema else {}
+    kind = getattr(schema.get("title"), "kind", None)
+    if model_in(schema):
         from .models import inlined
-        from .unions import Title
 
-        return inlined(kind) | {"title": Title.of(kind)}
-    if origin is Literal:
-        is_text = all(isinstance(part, str) for part in parts)
-        return {"type": "string", "enum": list(parts)} if is_text else {"enum": list(parts)}
-    if origin in _UNIONS:
-        return {"anyOf": [schema_of(part) for part in parts]}
-    if origin is list:
-        return {"type": "array", "items": schema_of(parts[0])}
-    if origin is dict:
-        return {"type": "object", "additionalProperties": schema_of(parts[1])}
-    if is_dataclass(kind) and isinstance(kind, type):
-        hints = get_type_hints(kind, include_extras=True)
-        needed = [
-            field.name
-            for field in fields(kind)
-            if field.default is MISSING and field.default_factory is MISSING
-        ]
-        return object_schema({field.name: hints[field.name] for field in fields(kind)}, needed)
-    is_plain = isinstance(kind, type | None) and kind in _PLAIN
-    return {"type": _PLAIN[kind]} if is_plain else _text_schema(kind)
-
-
-def _text_schema(kind: Any) -> Json:
-    """Return the schema of a type that is written as text, such as a date."""
-    from .convert import TEXT_PATTERNS, shape_of  # most tools do not need this import
-
-    if not isinstance(kind, type) or kind not in TEXT_PATTERNS:
-        raise TypeError(f"{kind!r} has no JSON schema: use str, int, list[str], a dataclass, …")
-    pattern = f"^{TEXT_PATTERNS[kind]}$"
-    return {"type": "string", "pattern": pattern, "description": shape_of(kind).expected}
+        return inlined(kind) | {"title": schema["title"]} | described
+    if kind in TEXT_PATTERNS:
+        text = {"type": "string", "pattern": f"^{TEXT_PATTERNS[kind]}$"}
+        return text | {"description": shape_of(kind).expected} | described
+    if "$ref" in schema:  # a record inside itself, which only `value_of` checks
+        return {"type": "object"} | described
+    restated = {}
+    for keyword, value in schema.items():
+        if keyword == "properties":
+            restated[keyword] = {name: _restated(member) for name, member in value.items()}
+        elif keyword == "anyOf":
+            restated[keyword] = list(map(_restated, value))
+        elif keyword in ("items", "additionalProperties"):
+            restated[keyword] = value and _restated(value)
+        elif keyword in ("type", "enum", "required", "description"):
+            restated[keyword] = value
+    return restated
 
 
 def _text_problem(text: str, pattern: object, name: str) -> str | None:
-    """Validate `text` if `pattern` comes from `_text_schema`."""
+    """Validate `text` if `pattern` comes from `schema_of`."""
     from .convert import INPUT, TEXT_PATTERNS, shape_of
 
     for kind, own in TEXT_PATTERNS.items():
@@ -153,7 +136,7 @@ def _enum_options(values: list[Any]) -> list[Json]:
     """Return one schema per type among `values`."""
     by_type: dict[str, list[Any]] = {}
     for value in json.loads(json.dumps(values)):  # turns members of an IntEnum into integers
-        by_type.setdefault(_PLAIN[type(value)], []).append(value)
+        by_type.setdefault(_JSON_TYPES[type(value)], []).append(value)
     return [
         {"type": kind} if kind == "null" else {"type": kind, "enum": choices}
         for kind, choices in by_type.items()
@@ -175,8 +158,6 @@ def problem_in(value: Any, schema: Json, name: str) -> str | None:
     The message refers to the value as `name`. Keywords that `schema_of` never emits are ignored.
     """
     if model := model_in(schema):
-        from .plain import Mismatch
-
         try:
             value_of(model, value)
         except Mismatch as mismatch:
@@ -209,38 +190,14 @@ def problem_in(value: Any, schema: Json, name: str) -> str | None:
 
 
 def value_of(kind: Any, value: Any) -> Any:
-    """Convert a validated JSON value to the type `kind`, constructing any dataclasses."""
-    origin = get_origin(kind)
-    parts = get_args(kind)
-    if origin is Annotated:
-        return value_of(parts[0], value)
-    if is_model(kind):
-        from .models import read
+    """Convert a JSON value to the type `kind`.
 
-        return read(kind, value)
-    if origin in _UNIONS and any(map(is_model, parts)):
-        from .convert import from_json
+    Raises:
+        Mismatch: The value breaks a rule that its schema cannot state, such as a class's own check.
+    """
+    from .convert import INPUT, model_shape
 
-        with suppress(TypeError, ValueError):  # prefer the model that uses the most keys
-            return from_json(kind, value)
-    if origin in _UNIONS:
-        fitting = (part for part in parts if problem_in(value, schema_of(part), "") is None)
-        return value_of(next(fitting), value)
-    if origin is list:
-        return [value_of(parts[0], item) for item in value]
-    if origin is dict:
-        return {key: value_of(parts[1], item) for key, item in value.items()}
-    if is_dataclass(kind) and isinstance(kind, type):
-        hints = get_type_hints(kind, include_extras=True)
-        tags = {
-            field.name for field in fields(kind) if not field.init and is_tag(hints[field.name])
-        }
-        return kind(**{key: value_of(hints[key], value[key]) for key in value if key not in tags})
-    if isinstance(value, str) and isinstance(kind, type) and kind not in (Any, *_PLAIN):
-        from .convert import from_json
-
-        return from_json(kind, value)
-    return value
+    return model_shape(kind).read(value, INPUT)
 
 
 def _short(value: object) -> str:

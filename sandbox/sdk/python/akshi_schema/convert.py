@@ -20,7 +20,7 @@ from itertools import combinations
 from typing import Any, Final, Literal, get_args, get_origin
 from uuid import UUID
 
-from .hints import field_hints, has_aliases, is_model, is_qualified, is_record, is_tag
+from .hints import aliased, field_hints, has_aliases, is_model, is_qualified, is_record, is_tag
 from .plain import (
     DECIMAL,
     PROBLEMS_MAX,
@@ -51,6 +51,7 @@ __all__ = [
 ]
 
 _EXACT_FLOAT_MAX = 2**53 - 1  # the next float also stands for 2**53 + 1
+_ALIAS_DEPTH_MAX = 32  # JSON may have as many levels
 _DATE = "[0-9]{4}-[0-9]{2}-[0-9]{2}"
 _HOUR_MINUTE = "([01][0-9]|2[0-3]):[0-5][0-9]"
 _TIME = rf"{_HOUR_MINUTE}(:[0-5][0-9](\.[0-9]+)?)?(Z|[+-]{_HOUR_MINUTE})?"
@@ -113,6 +114,7 @@ def shape_of(kind: Any, *, is_output: bool = False) -> Shape:
 
     Raises:
         TypeError: The type is not supported.
+        NameError: It refers to a name that is not defined.
     """
     shape = _ShapeBuilder(is_output).build(kind)
     shape.schema = json.loads(json.dumps(shape.schema))  # each `Title` becomes a plain string
@@ -129,6 +131,11 @@ def agent_shape(kind: Any, *, is_output: bool = False) -> tuple[Shape, Json]:
 
         schema = published(schema, is_output=is_output)
     return shape, json.loads(json.dumps(schema))
+
+
+def model_shape(kind: Any) -> Shape:
+    """Return the shape of what a language model writes. Its schema's titles keep their classes."""
+    return _ShapeBuilder(is_output=False, has_all_titles=True, is_agent=True).build(kind)
 
 
 def from_json(kind: Any, value: Any) -> Any:
@@ -164,6 +171,7 @@ class _ShapeBuilder:
         self._is_output = is_output
         self._has_all_titles = has_all_titles  # including enums, dates and the like
         self._started: set[type] = set()
+        self._alias_depth = 0
         self.records: dict[type, Shape] = {}
         self.models: set[type] = set()
         self.cyclic: dict[type, str] = {}  # with their names in `$defs`
@@ -224,9 +232,12 @@ class _ShapeBuilder:
             return _scalar({"type": "object"}, "a File", is_file, lambda file: file)
         if hasattr(kind, "model_validate_json"):
             return _model(kind)
-        for attribute in ("__supertype__", "__value__"):  # NewType, and the `type` statement
-            if hasattr(kind, attribute):
-                return self.shape(getattr(kind, attribute))
+        if hasattr(kind, "__supertype__"):  # a NewType
+            return self.shape(kind.__supertype__)
+        if hasattr(kind, "__value__"):  # from the `type` statement
+            return self._alias(kind)
+        if isinstance(kind, typing.ForwardRef):
+            return self.shape(kind.evaluate())
         if hasattr(kind, "parse_obj"):  # pydantic 1, which is the version that tier 1 installs
             raise TypeError(
                 f"{kind.__name__} is a pydantic model, which needs pydantic 2 and --tier 2"
@@ -235,6 +246,19 @@ class _ShapeBuilder:
             f"{kind!r} is not supported; use str, int, float, bool, Decimal, date, datetime, an "
             "enum, a Literal, a list, a dict, a dataclass or a union"
         )
+
+    def _alias(self, kind: Any) -> Shape:
+        # The depth is counted, because `Many[Many[int]]` also meets the same alias twice.
+        if self._alias_depth > _ALIAS_DEPTH_MAX:
+            raise TypeError(
+                f"the type alias {kind.__name__} contains itself, which is not supported; "
+                "use a dataclass or a TypedDict"
+            )
+        self._alias_depth += 1
+        try:
+            return self.shape(aliased(kind))
+        finally:
+            self._alias_depth -= 1
 
     def _pydantic(self, kind: Any) -> Shape:
         from .models import read, write

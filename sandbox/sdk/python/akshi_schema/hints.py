@@ -70,6 +70,12 @@ def field_hints(kind: Any) -> dict[str, Any]:
     return {name: _substituted(hint, arguments) for name, hint in hints.items()}
 
 
+def aliased(alias: Any) -> Any:
+    """Return the type that an alias such as `Many[int]` stands for."""
+    arguments = dict(zip(alias.__type_params__, get_args(alias), strict=False))
+    return _substituted(alias.__value__, arguments)
+
+
 def _substituted(hint: Any, arguments: dict[Any, Any]) -> Any:
     if isinstance(hint, TypeVar):
         return arguments.get(hint, hint.__bound__ or Any)

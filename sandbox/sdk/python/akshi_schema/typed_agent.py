@@ -3,6 +3,7 @@
 import inspect
 import sys
 import warnings
+from annotationlib import Format, ForwardRef
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, get_type_hints
@@ -28,12 +29,18 @@ def _warning_about(*kinds: Any) -> str:
 
 
 class TypedSignature:
-    """The types of an agent's function. Raises TypeError if they are not supported."""
+    """The types of an agent's function.
+
+    Raises TypeError if they are not supported, and NameError if one is not defined yet.
+    """
 
     def __init__(self, function: Callable[..., object]) -> None:
-        hints = get_type_hints(function, include_extras=True)
-        parameters = inspect.signature(function).parameters.values()
+        hints = get_type_hints(function, include_extras=True, format=Format.FORWARDREF)
+        signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
+        parameters = signature.parameters.values()
         kinds = [hints.get(parameter.name, Task) for parameter in parameters]
+        # Only a type checker needs to know the task's class.
+        kinds[1:] = [Task if isinstance(kind, ForwardRef) else kind for kind in kinds[1:]]
         is_positional = all(parameter.kind < parameter.VAR_POSITIONAL for parameter in parameters)
         if not (is_positional and kinds and kinds[0] is not Task and kinds[1:] in ([], [Task])):
             raise TypeError(

@@ -2,6 +2,7 @@
 
 import inspect
 import re
+from annotationlib import Format
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, get_type_hints
@@ -12,6 +13,7 @@ from akshi_assistant.messages import file_label, text_of, text_of_message, unrea
 from akshi_assistant.node import Reporter
 from akshi_attachments import Attachments
 from akshi_schema import object_schema, portable, problem_in, value_of
+from akshi_schema.convert import Mismatch
 from akshi_values import IMAGE_TYPES, Ended, Fault, Json, Parts, Task, ToolAnswer, image_in, text_in
 
 AGENT_TIMEOUT_MS = 600_000  # for a subtask that has not started or is unreachable
@@ -117,10 +119,11 @@ def tool_of(
     name = function.__name__
     kinds = {}
     needed = []
-    hints = get_type_hints(function, include_extras=True)
+    hints = get_type_hints(function, include_extras=True, format=Format.FORWARDREF)
     if inspect.iscoroutinefunction(function):
         raise TypeError(f"{name} is async, but a tool must be a regular function")
-    for parameter in inspect.signature(function).parameters.values():
+    signature = inspect.signature(function, annotation_format=Format.FORWARDREF)
+    for parameter in signature.parameters.values():
         if parameter.name not in hints or parameter.kind not in _NAMED:
             raise TypeError(
                 f"{name}: tool parameters must be named and annotated, such as "
@@ -134,7 +137,13 @@ def tool_of(
     def call(arguments: Json) -> Result:
         if problem := problem_in(arguments, schema, name):
             raise NotCalled(problem)
-        value = function(**{key: value_of(kinds[key], arguments[key]) for key in arguments})
+        values = {}
+        for key, argument in arguments.items():
+            try:
+                values[key] = value_of(kinds[key], argument)
+            except Mismatch as mismatch:
+                raise NotCalled(str(mismatch.under(f"{name}.{key}"))) from None
+        value = function(**values)
         return shown(value) if isinstance(value, ToolAnswer | Ended) else text_of(value)
 
     description = inspect.getdoc(function) or name.replace("_", " ")
