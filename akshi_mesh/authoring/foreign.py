@@ -7,7 +7,6 @@ wheel is stale (see `environments/wheels.py`).
 
 import os
 import re
-import tomllib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -15,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, Self
 from urllib.parse import unquote, urlsplit
 
+import tomli
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
@@ -177,6 +177,6 @@ def _member(name: str, folder: Path) -> Path:
 def _settings(folder: Path) -> dict[str, Any]:
     data = read_file(folder / "pyproject.toml", bytes_max=SOURCE_BYTES_MAX)
     try:
-        return tomllib.loads(data.decode("utf-8-sig"))
+        return tomli.loads(data.decode("utf-8-sig"))
     except RecursionError as failure:
         raise ValueError("the file is nested too deeply") from failure

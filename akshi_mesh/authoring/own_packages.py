@@ -4,12 +4,12 @@ Projects list them for the SDK, which every agent already has. We own no name on
 so installing one by name would run a stranger's code.
 """
 
-import tomllib
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+import tomli
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name, parse_sdist_filename, parse_wheel_filename
 
@@ -43,7 +43,7 @@ def name_at(location: str, folder: Path) -> str:
         project = folder / path / options.get("subdirectory", "") / "pyproject.toml"
         with suppress(InvalidAgent, OSError, ValueError, LookupError, TypeError, RecursionError):
             text = read_file(project, bytes_max=SOURCE_BYTES_MAX).decode()
-            return str(tomllib.loads(text)["project"]["name"])
+            return str(tomli.loads(text)["project"]["name"])
     for parse in (parse_wheel_filename, parse_sdist_filename):
         with suppress(ValueError):
             return parse(Path(path).name)[0]

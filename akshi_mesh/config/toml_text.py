@@ -1,17 +1,18 @@
 """Decode and parse the text of runtime.toml and other TOML files, with the line of each key.
 
-`tomllib` parses the values. This module adds what messages need: plain reasons for syntax errors,
-and the line number of each key.
+`tomli` parses the values, because `tomllib` reads TOML 1.1 only from Python 3.15. This module adds
+what messages need: plain reasons for syntax errors, and the line number of each key.
 """
 
 import re
 import string
-import tomllib
 import unicodedata
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
+
+import tomli
 
 from akshi_mesh.errors import UsageError
 from sandbox.errors import without_password
@@ -121,8 +122,8 @@ def toml_values(text: str, *, file: str) -> dict[str, Any]:
         ConfigError: `text` is not valid TOML.
     """
     try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as failure:
+        return tomli.loads(text)
+    except tomli.TOMLDecodeError as failure:
         raise ConfigError([_syntax_problem(failure, text, file)]) from failure
     except RecursionError as failure:
         raise ConfigError(
@@ -132,7 +133,7 @@ def toml_values(text: str, *, file: str) -> dict[str, Any]:
         raise ConfigError([Problem(file, 1, str(failure).split(";")[0].lower())]) from failure
 
 
-def _syntax_problem(failure: tomllib.TOMLDecodeError, text: str, file: str) -> Problem:
+def _syntax_problem(failure: tomli.TOMLDecodeError, text: str, file: str) -> Problem:
     message = str(failure)
     place = _SYNTAX_PLACE.search(message)
     if place is None:  # "(at end of document)"
@@ -195,7 +196,7 @@ def key_lines(text: str) -> dict[KeyPath, int]:
     {('agents',): 1, ('agents', 0): 1, ('agents', 0, 'name'): 2}
 
     Args:
-        text: TOML that `tomllib.loads` accepts; for other text the result is undefined.
+        text: TOML that `tomli.loads` accepts; for other text the result is undefined.
     """
     return _Scan(text).run()
 
@@ -268,7 +269,7 @@ class _Scan:
             self._skip(_SPACE.match)
             if self._text[self._at] in "\"'":
                 quoted = self._take(_STRING.match)
-                parts.append(str(tomllib.loads(f"key = {quoted}")["key"]))
+                parts.append(str(tomli.loads(f"key = {quoted}")["key"]))
             else:
                 parts.append(self._take(_BARE_KEY.match))
             self._skip(_SPACE.match)
@@ -324,6 +325,6 @@ class _Scan:
 
     def _take(self, read: Match) -> str:
         match = read(self._text, self._at)
-        assert match is not None, "tomllib accepted this text"
+        assert match is not None, "tomli accepted this text"
         self._at = match.end()
         return match.group()

@@ -8,11 +8,12 @@ import os
 import re
 import shutil
 import sys
-import tomllib
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 from xml.etree import ElementTree
+
+import tomli
 
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.process.installer import run_installer
@@ -93,7 +94,7 @@ def of_cargo() -> list[str]:
     home = cargo_home()
     path = home / ("config" if (home / "config").is_file() else "config.toml")
     try:
-        config = tomllib.loads(path.read_text("utf-8-sig"))
+        config = tomli.loads(path.read_text("utf-8-sig"))
         sources = config.get("source", {})
         name = "crates-io"
         for _ in range(_REPLACEMENTS_MAX):

@@ -5,12 +5,13 @@ directories. So a file is removed only if it is recognized as belonging to this 
 """
 
 import os
-import tomllib
 from contextlib import suppress
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, Literal
+
+import tomli
 
 from akshi_mesh.features.agents.recipes import folder_of
 from akshi_mesh.process.home import Home, shared_cache
@@ -140,6 +141,6 @@ def _read_config(path: Path) -> tuple[str, list[str]]:
     """
     text = path.read_text("utf-8-sig", errors="replace") if path.is_file() else ""
     try:
-        return text, [agent["name"] for agent in tomllib.loads(text)["agents"]]
-    except tomllib.TOMLDecodeError, KeyError, TypeError:
+        return text, [agent["name"] for agent in tomli.loads(text)["agents"]]
+    except tomli.TOMLDecodeError, KeyError, TypeError:
         return text, []

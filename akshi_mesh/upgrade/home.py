@@ -16,12 +16,13 @@ Migrating to format 38 leaves the mark `UNLABELED_HOME`. `labels.py` then upgrad
 the steps above, and the mark is deleted.
 """
 
-import tomllib
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+
+import tomli
 
 from akshi_mesh.cli import output
 from akshi_mesh.config.load import load_config
@@ -189,7 +190,7 @@ def _agents_to_upgrade(home: Home, database: Database, file: Path) -> dict[str, 
 def _parsed(file: Path) -> dict[str, Any]:
     """Return the values in `file`. If it is not TOML, node.db still names the agents that ran."""
     try:
-        return tomllib.loads(file.read_text(encoding="utf-8-sig"))
+        return tomli.loads(file.read_text(encoding="utf-8-sig"))
     except OSError, ValueError, RecursionError:
         return {}
 

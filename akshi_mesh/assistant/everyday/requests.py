@@ -1,9 +1,10 @@
 """The format of a file of everyday requests."""
 
-import tomllib
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
+
+import tomli
 
 # The requests on which the assistant's prompts and tool descriptions were tuned.
 TUNING: Final = Path(__file__).with_name("tuning.toml")
@@ -73,7 +74,7 @@ class EverydayRequest:
 def load_requests(path: Path) -> list[EverydayRequest]:
     """Read a TOML file that has one table for each request."""
     requests = []
-    for name, table in tomllib.loads(path.read_text("utf-8")).items():
+    for name, table in tomli.loads(path.read_text("utf-8")).items():
         schedules = [ExpectedSchedule(**entry) for entry in table.pop("schedules", [])]
         requests.append(EverydayRequest(name, schedules=schedules, **table))
     return requests

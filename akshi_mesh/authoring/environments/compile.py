@@ -6,12 +6,12 @@ uv never sees a file of the project, and every URL that it gets is one of pip's.
 import json
 import re
 import sys
-import tomllib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
+import tomli
 from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from uv import find_uv_bin
@@ -161,7 +161,7 @@ class UvCompiler:
             self._write_inputs(wanted, marker)
             if (errors := self._run_uv(flags)) is not None:
                 return errors
-            pins = READERS[PYLOCK](tomllib.loads(output.read_text())).pins
+            pins = READERS[PYLOCK](tomli.loads(output.read_text())).pins
             # uv applies a source only to a direct requirement. So if another library needs one
             # that has a source, require that one directly, and resolve again.
             indirect = self._named.keys() - {library.name for library in wanted}

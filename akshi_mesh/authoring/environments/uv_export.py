@@ -13,7 +13,6 @@ their value on a range of machines, and not by their text.
 import json
 import sys
 import tempfile
-import tomllib
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -23,6 +22,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import parse_qs, urlsplit
 
+import tomli
 from packaging.markers import Marker
 from packaging.pylock import PylockValidationError
 from packaging.requirements import Requirement
@@ -100,7 +100,7 @@ def _run_uv(project: UvProject) -> Table:
         errors = follow_installer("uv", argv, folder=folder, environment={}, timeout_s=_TIMEOUT_S)
         if errors is not None:
             raise ValueError(errors)
-        return tomllib.loads((folder / PYLOCK).read_text(encoding="utf-8"))
+        return tomli.loads((folder / PYLOCK).read_text(encoding="utf-8"))
 
 
 def _entries(project: UvProject, name: str) -> list[Table]:

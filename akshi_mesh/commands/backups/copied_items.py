@@ -4,7 +4,6 @@ The database is read without migrating it, because a migration would run its tri
 """
 
 import json
-import tomllib
 from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
@@ -12,6 +11,7 @@ from types import NoneType
 from typing import Any, Final, get_args, get_type_hints
 
 import apsw
+import tomli
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.memory.operations import CopiedFact
@@ -143,7 +143,7 @@ def _read_config(copy: Home, found: CopiedItems) -> None:
     """
     agents = None
     with suppress(OSError, ValueError, RecursionError), copy.config_path.open("rb") as file:
-        agents = tomllib.loads(file.read(CONFIG_BYTES_MAX).decode()).get("agents")
+        agents = tomli.loads(file.read(CONFIG_BYTES_MAX).decode()).get("agents")
     for agent in agents if isinstance(agents, list) else ():
         if isinstance(agent, dict):
             if agent.get("builtin") == ASSISTANT:

@@ -17,3 +17,9 @@ def test_toml_error_points_out_no_break_space(tmp_path, file):
         UsageError, match=f"{file}.* line 1: .*no-break space, toml expects a space"
     ):
         read(tmp_path, *[tmp_path / file] * is_script)
+
+
+def test_project_in_toml_1_1_is_read(tmp_path):
+    lines = ("project = {", '  name = "garage", # a comment', '  dependencies = ["\\x73ix"],', "}")
+    (tmp_path / "pyproject.toml").write_text("\n".join(lines))
+    assert "six" in requirements.read_requirements(tmp_path).text

@@ -3,9 +3,10 @@
 A server keeps its own data, which may be newer than the backup that recorded its label.
 """
 
-import tomllib
 from contextlib import suppress
 from pathlib import Path
+
+import tomli
 
 from akshi_mesh.features.agents.labels.store import LabelStore
 from akshi_mesh.process.home import Home
@@ -36,7 +37,7 @@ def _servers(config_path: Path) -> list[tuple[str, str, bool]]:
     servers = []
     # The node does not start with a malformed file, and the restore reports that.
     with suppress(OSError, ValueError, TypeError, KeyError, AttributeError):
-        for agent in tomllib.loads(config_path.read_text()).get("agents", ()):
+        for agent in tomli.loads(config_path.read_text()).get("agents", ()):
             rules = agent.get("labels") or {}
             exempt = () if rules is True else (*rules.get("trusted", ()), *rules.get("public", ()))
             for server in agent.get("mcp_servers", ()):

@@ -9,13 +9,14 @@ import json
 import math
 import shlex
 import tokenize
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final
+
+import tomli
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.config.limits import RUNNER_MEMORY_MB, default_limits
@@ -322,7 +323,7 @@ def _project_version(spec: AgentSpec) -> str:
             source = Path(spec.source)
             folder = source.parent if uses_project(source) else source
             text = (folder / "pyproject.toml").read_text("utf-8-sig")
-            return str(tomllib.loads(text)["project"]["version"])
+            return str(tomli.loads(text)["project"]["version"])
     return ""
 
 

@@ -10,13 +10,14 @@ import json
 import os
 import platform
 import shutil
-import tomllib
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from string import Template
 from typing import Final, Self
+
+import tomli
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.process import npm
@@ -64,7 +65,7 @@ class CodingRecipe:
     @classmethod
     def named(cls, name: str) -> Self:
         """Load the built-in install recipe for the coding agent `name`, such as `codex`."""
-        return cls(**tomllib.loads((_FOLDER / f"{name}.toml").read_text("utf-8")))
+        return cls(**tomli.loads((_FOLDER / f"{name}.toml").read_text("utf-8")))
 
     @property
     def package(self) -> str:

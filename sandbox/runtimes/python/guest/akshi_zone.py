@@ -100,7 +100,7 @@ def _with_seconds(pattern, seconds):
     return re.sub("%[-_0]?(.)", replace, pattern) if "s" in pattern else pattern
 
 
-def _format_datetime(self, format):  # noqa: A002 - the built-in method's keyword
+def _format_datetime(self, format):
     return _DATE["strftime"](self, _with_seconds(format, self.timestamp))
 
 

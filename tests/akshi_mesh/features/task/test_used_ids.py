@@ -68,7 +68,7 @@ def test_repeat_after_retention_is_refused_by_each_interface():
             last.result(wait_s=WAIT_S)
 
             node.process.stop()
-            value_of(f"UPDATE tasks_sent SET ended_ms = ended_ms - {8 * DAY_MS}")  # noqa: S608
+            value_of(f"UPDATE tasks_sent SET ended_ms = ended_ms - {8 * DAY_MS}")
             node.start()
             wait_until(lambda: "PO-1" in by_command().err, "the deletion of the tasks")
 
