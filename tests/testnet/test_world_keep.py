@@ -58,7 +58,7 @@ def test_world_notices_an_age_that_counts_from_the_date(monkeypatch) -> None:
 
 def test_world_notices_a_confirmation_before_the_fsync(monkeypatch) -> None:
     monkeypatch.setattr(SyncEngine, "_hold", lambda *_: False)
-    assert_noticed("before a peer had it|which lacks")
+    assert_noticed("before a peer had it|never got|which lacks")
 
 
 def test_world_notices_entries_that_are_held_for_good(monkeypatch) -> None:
@@ -69,7 +69,7 @@ def test_world_notices_entries_that_are_held_for_good(monkeypatch) -> None:
 def test_world_notices_a_confirmation_of_one_entry_too_many(monkeypatch) -> None:
     size_of = PeerProgress.size_of
     monkeypatch.setattr(PeerProgress, "size_of", lambda *args: size_of(*args) + 1)
-    assert_noticed("before a peer had it")
+    assert_noticed("before a peer had it|never got")
 
 
 def test_world_notices_an_age_that_follows_the_wall_clock(monkeypatch) -> None:

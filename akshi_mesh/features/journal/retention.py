@@ -82,7 +82,7 @@ class JournalTrimmer:
             self._db.execute(
                 "INSERT INTO journal_late VALUES (?1, ?2, ?3)"
                 " ON CONFLICT DO UPDATE SET entries = entries + ?2, at_ms = ?3",
-                (trimmed.name.journal, count, now().wall_ms),
+                (trimmed.name.journal, count, self.clock().wall_ms),
             )
 
     def removals(self, journal: str) -> Removals:
