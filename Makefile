@@ -184,7 +184,8 @@ simulate: $(DEV) ## simulate whole meshes with faults, and check that planted bu
 	$(BIN)/python -m testnet sim --seed 3 --seeds $(if $(SHORT),1,12) --nodes 4 --consumers
 	$(BIN)/python -m testnet sim --seed 27 --seeds $(if $(SHORT),4,60) --nodes 5 --splits
 	$(BIN)/python -m testnet sim --seed 0 --seeds $(if $(SHORT),3,36) --nodes 7 --trees
-	$(BIN)/python -m testnet sim --seed 1 --seeds $(if $(SHORT),6,100) --nodes 4 --keep
+	$(BIN)/python -m testnet sim --seed 1 --seeds $(if $(SHORT),5,100) --nodes 4 --keep
+	$(BIN)/python -m testnet sim --seed 1 --seeds $(if $(SHORT),3,40) --nodes 3 --restores
 	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 6 --nodes 4 --erasures)
 	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 6 --nodes 4 --records)
 
