@@ -196,6 +196,12 @@ class CallMemory(Protocol):
     def may_have_run(self, task_id: bytes) -> bool:
         """Return whether a restored backup may lack some of the task's calls."""
 
+    def must_ask_again(self, task_id: bytes) -> bool:
+        """Return whether the task `may_have_run`, and `allow_changes` has not been called since."""
+
+    def allow_changes(self, task_id: bytes) -> None:
+        """Record, in the open transaction, that a user has approved a change of such a task."""
+
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         """Replace the stored result of the task's host call `number`, in the open transaction."""
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 import trio
 
 from sandbox.agents.open_call import OpenHostCall
+from sandbox.agents.repeats import abridged
 from sandbox.agents.task_context import TaskContext, canonical_with_files
 from sandbox.agents.unsent_calls import UnsentCalls
 from sandbox.call_report import CallReport
@@ -23,6 +24,7 @@ from sandbox.rules.approvals import (
     Decision,
     Question,
     TimedOut,
+    digest_of,
 )
 from sandbox.rules.labels import Egress, remedy
 
@@ -50,7 +52,6 @@ class ApprovalRequests:
         if is_decision:
             self._require_may_decide()
             self._context.steps.require_may_decide()
-            self._refuse_if_restored(step.request.number)
         if self._report is not None:
             request = step.request
             target = f"{request.function.name} {step.verdict.target.partition('?')[0]}"
@@ -62,6 +63,10 @@ class ApprovalRequests:
             state = self._context.state(step.request)
             question = self._context.question(step.request, step.verdict, state)
         await self._agent_context.share.settle()
+        if step.verdict.is_for_restore:
+            shown = abridged(question.request)
+            subject = replace(question.subject, request_hash=digest_of(shown))
+            question = replace(question, request=shown, subject=subject)
         await self._require_displayable(question, state.exit)
         if isinstance(step.request.call, AskModel):
             question = await self._with_whole_prompt(question, step.request.call)
@@ -101,19 +106,6 @@ class ApprovalRequests:
                 "owner writes decision = true under its [agents.approval]"
             )
             raise ActFailed(FaultCode.NOT_ALLOWED, why)
-
-    def _refuse_if_restored(self, number: int) -> None:
-        """Keep a task from acting again on a decision that was made after the node's backup.
-
-        For an agent with a database, the grant's `retry` decides instead (`postgres_access.py`).
-        """
-        memory = self._context.ports.memory
-        if self._agent_context.spec.postgres or not memory.may_have_run(self._task.id):
-            return
-        with memory.transaction():
-            memory.set_in_doubt(self._task.id, number, is_in_doubt=True)
-        why = "the node was restored from a backup, so the task may have been approved already"
-        raise ActFailed(FaultCode.UNKNOWN, why)
 
     async def _with_whole_prompt(self, question: Question, call: AskModel) -> Question:
         """Attach the text of a prompt that `question` only summarizes, unless it has a secret."""

@@ -27,11 +27,12 @@ from sandbox.agents.approval_requests import ApprovalRequests
 from sandbox.agents.frames import take_batch
 from sandbox.agents.lasting_calls import MISMATCH
 from sandbox.agents.open_call import OpenHostCall
-from sandbox.agents.task_context import MS_PER_MIB, TaskContext
+from sandbox.agents.repeats import RepeatGuard, abridged
+from sandbox.agents.task_context import MS_PER_MIB, TaskContext, canonical
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities import s3_fetch
-from sandbox.capabilities.base import AGENT_LEFT, Effect, Unreadable, WaitTerms
+from sandbox.capabilities.base import AGENT_LEFT, Effect, NodeState, Unreadable, WaitTerms
 from sandbox.capabilities.durable_steps import BeginStep
 from sandbox.capabilities.records import PlannedCall, UpdateRecords
 from sandbox.capabilities.task import Next
@@ -128,6 +129,7 @@ class Attempt:
         self.check_data: Callable[[], Fault | None] | None = None  # set by `DataGuard`
         consumers = self._ports.consumers
         self._report = None if consumers is None else consumers.report_of(task.id)
+        self.repeats = RepeatGuard(self.context, is_consumers=self._report is not None)
         self.approval_requests = ApprovalRequests(self.context, self._report)
 
     @property
@@ -507,7 +509,7 @@ class Attempt:
             case Recall(number):
                 return self._recall(number)
             case Consult(request):
-                return self.context.state(request)
+                return self._consult(request)
             case Audit(event, request, fault, facts):
                 return self._record(event, request, fault, facts)
             case Remember(request, answer):
@@ -543,6 +545,14 @@ class Attempt:
                 raise AssertionError(f"unknown gate step: {step}")
         return None
 
+    def _consult(self, request: Request) -> NodeState:
+        state = self.context.state(request)
+        try:
+            may_repeat = self.repeats.may_repeat(request, state)
+        except PortRefused as unreadable:
+            return replace(state, problem=unreadable.fault)
+        return replace(state, may_repeat=True) if may_repeat else state
+
     def _is_free_read_of_step(self, call: OpenHostCall) -> bool:
         """Return whether `call` is a GET that is repeated if a crash interrupts its step.
 
@@ -561,10 +571,13 @@ class Attempt:
     def _consume(self, step: Consume) -> None:
         assert self._ports.approvals is not None, "the task requested an approval"
         # Recompute the subject, so that the approval only applies if the action is still the same.
-        state = self.context.state(step.request)
-        subject = self.context.subject(step.request, state, step.target).hash
+        state = self._consult(step.request)
+        shown = abridged(canonical(step.request, step.target))
+        subject = self.context.subject(step.request, state, step.target, shown).hash
         now_ms = self.agent_context.host_context.wall_ms()
         self._ports.approvals.consume(step.approval, subject, now_ms=now_ms)
+        if state.may_repeat:
+            self.repeats.note_approved()
 
     def _reserve(self, step: Reserve) -> None:
         spend = self._ports.spend

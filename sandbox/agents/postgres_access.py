@@ -8,7 +8,7 @@ start of one long POST, which ends with the task, or with its step (`task_steps.
     first statement:  decide ──▶ retry mark, "in doubt", fsync ──▶ decide again ──▶ bytes pass
 
 The retry mark is a stored call that no attempt repeats. An attempt that finds one fails before the
-agent runs. So does a task whose mark a restored backup may lack.
+agent runs. A task whose mark a restored backup may lack asks first (`postgres_repeats.py`).
 A grant with `retry` omits the second line, and nothing else.
 """
 
@@ -18,7 +18,8 @@ from typing import Final, NoReturn
 
 import trio
 
-from sandbox.agents.task_context import TaskContext
+from sandbox.agents.attempt import Attempt
+from sandbox.agents.postgres_repeats import ask_to_repeat
 from sandbox.audit import RECORDS_PER_S, AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable, Fault, FaultCode, PortRefused
 from sandbox.ports import AttemptFailed
@@ -42,7 +43,9 @@ class TaskPostgres:
         keeps_mark: No step can remove the retry mark, because one has ended without an outcome.
     """
 
-    def __init__(self, context: TaskContext) -> None:
+    def __init__(self, attempt: Attempt) -> None:
+        context = attempt.context
+        self._attempt = attempt
         self.agent = context.agent_context.postgres
         self.admitted: dict[str, DatabaseTraffic] = {}
         self.end_if_refused: Callable[[], Fault | None] = lambda: _ENDED
@@ -65,16 +68,11 @@ class TaskPostgres:
         """Return the task's failure if it may have used a database before. Raises PortRefused."""
         hashes = self._context.answers.earlier_calls().values()
         self._had_steps = any(digest and digest.startswith(STEP_HASH_PREFIX) for digest in hashes)
-        is_marking = not all(grant.retry for grant in self._context.agent_context.spec.postgres)
-        if any(digest and digest.startswith(DATABASE_MARK) for digest in hashes):
-            why = postgres_admission.INTERRUPTED
-        elif is_marking and self._ports.memory.may_have_run(self._task.id):
-            why = postgres_admission.RESTORED
-        else:
+        if not any(digest and digest.startswith(DATABASE_MARK) for digest in hashes):
             return None
         with self._ports.memory.transaction():
             self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=True)
-        failure = AttemptFailed("interrupted", why)
+        failure = AttemptFailed("interrupted", postgres_admission.INTERRUPTED)
         with suppress(AuditUnavailable):  # the task fails anyway
             self._record(AuditEvent.UNKNOWN, failure.why, code=FaultCode.UNKNOWN.value)
         return failure
@@ -111,6 +109,10 @@ class TaskPostgres:
         async with self._admitting:
             if not self.needs_mark(name):
                 return
+            if self._attempt.repeats.must_ask:
+                self._decide(name)
+                self._attempt.approval_requests.has_asked = True
+                await ask_to_repeat(self._context, name, self._report)
             await self._wait_for_shutdown()
             self._decide(name)
             self._refuse_outside_step(has_steps=self._steps.has_begun or self._had_steps)

@@ -181,7 +181,7 @@ class WorkerLease:
         if getattr(lease.image, "databases", ()):
             from sandbox.agents import postgres_access
 
-            self.postgres = postgres_access.TaskPostgres(attempt.context)
+            self.postgres = postgres_access.TaskPostgres(attempt)
             attempt.context.steps.postgres = self.postgres
         self._program: ProgramWorker | None = None
         self._tenancy: Tenancy | None = None

@@ -81,13 +81,15 @@ class Allow:
 class NeedApproval:
     """Verdict: the host call needs a user's approval.
 
-    The cause is either the approval rule `rule`, or the data flow violation in `objection`.
+    The cause is the approval rule `rule`, the data flow violation in `objection`, or else only that
+    the task may have made the call before a restore, if `is_for_restore`.
     """
 
     target: str
     risk: Risk
     rule: ApprovalRule
     objection: Objection | None = None
+    is_for_restore: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +152,8 @@ class NodeState:
         payer: The agent whose budget pays for the call, if it is not the calling agent.
         is_offered: Whether the call equals an unused offer, so that the label does not apply to it.
         is_provisional: See `CallPreview`.
+        may_repeat: Whether the call is a change that the task may have made after the backup from
+            which the node was restored.
     """
 
     me: str
@@ -174,6 +178,7 @@ class NodeState:
     payer: AgentSpec | None = None
     is_offered: bool = False
     is_provisional: bool = False
+    may_repeat: bool = False
 
 
 @dataclass(frozen=True, slots=True)

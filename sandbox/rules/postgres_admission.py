@@ -17,14 +17,10 @@ from sandbox.rules.permissions import Permissions
 if TYPE_CHECKING:
     from sandbox.agent_spec import AgentSpec
 
-USE_FUNCTION: Final = "postgres.use"  # in the audit log
+USE_FUNCTION: Final = "postgres.use"  # in the audit log and in approval requests
 INTERRUPTED: Final = (
     "the task was interrupted after it had used a database, so the outcome of its statements is "
     "unknown, and it was not run again; check the database before you send it again"
-)
-RESTORED: Final = (
-    "the node was restored from a backup, so the task may have used a database already, and it was "
-    "not run again; check the database before you send it again"
 )
 OUTSIDE_STEP: Final = (
     "this task uses steps, so a replay would repeat SQL that runs outside one; move it into "

@@ -14,10 +14,10 @@ The caller starts the tasks, decides when to retry, and opens a transaction for 
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, fields, replace
-from itertools import islice
+from itertools import groupby, islice
 from typing import Any, Final, Literal, NamedTuple
 
-from sync.journal.entry import EntryPlace
+from sync.journal.entry import EntryPlace, wall_of
 from sync.journal.tables.added import AddedTable
 from sync.journal.tables.file_waits import FileWait, FileWaitTable
 from sync.journal.tables.files import FileTable
@@ -31,6 +31,7 @@ BYTES_MAX: Final = 2 << 20
 RANGES_MAX: Final = 256  # choosing or committing this many takes about 10 ms
 PAID_RETRIES_MAX: Final = 3
 _RANGE: Final = struct.Struct(">16sQQ")
+_RANGE_FIELDS: Final = slice(-3, -1)  # `batch` and `suspects` of a `Consumer`
 _IN_RANGE: Final = (
     "FROM journal_entries WHERE log = (SELECT id FROM journal_logs WHERE key = ?)"
     " AND seq >= ? AND seq < ? ORDER BY seq"
@@ -65,6 +66,7 @@ class Consumer:
         code: Identifies the version of the agent's code that has failed.
         may_repeat: The owner has accepted that narrowing the suspects repeats outside changes.
         is_restored: The progress may be outdated, so the consumer waits for the owner.
+        restored_ms: Entries from before this time may have been handled already, or 0.
     """
 
     name: str
@@ -83,6 +85,7 @@ class Consumer:
     is_restored: bool = False
     batch: Sequence[EntryRange] = ()
     suspects: Sequence[EntryRange] = ()
+    restored_ms: int = 0
 
     @property
     def is_waiting(self) -> bool:
@@ -91,11 +94,15 @@ class Consumer:
 
 
 class NextBatch(NamedTuple):
-    """The entries for a task. If it `is_full`, more may wait, even if `ranges` is empty."""
+    """The entries for a task. If it `is_full`, more may wait, even if `ranges` is empty.
+
+    If it `may_be_handled`, all of its entries are from before a restore.
+    """
 
     ranges: Sequence[EntryRange]
     is_full: bool = False
     has_agent_entries: bool = False
+    may_be_handled: bool = False
 
 
 class JournalConsumers:
@@ -129,8 +136,10 @@ class JournalConsumers:
         return None if row is None else _consumer(row)
 
     def save(self, consumer: Consumer) -> Consumer:
-        *values, batch, suspects = (getattr(consumer, field.name) for field in fields(consumer))
-        values += (b"".join(_RANGE.pack(*part) for part in ranges) for ranges in (batch, suspects))
+        values = [getattr(consumer, field.name) for field in fields(consumer)]
+        values[_RANGE_FIELDS] = (
+            b"".join(_RANGE.pack(*part) for part in ranges) for ranges in values[_RANGE_FIELDS]
+        )
         marks = ",".join("?" * len(values))
         self._db.execute(f"REPLACE INTO consumers VALUES ({marks})", values)  # noqa: S608
         return consumer
@@ -173,11 +182,23 @@ class JournalConsumers:
     ) -> NextBatch:
         """Choose the next entries. Unless `with_agents`, pass over new ones that agents wrote."""
         batch = self._next_entries(consumer, with_agents=with_agents, entries_max=entries_max)
-        if not self.added.journals(consumer.name, batch.ranges):
+        if self.added.journals(consumer.name, batch.ranges):
+            batch = _cut(batch, self.added.count_alike(consumer.name, batch.ranges))
+        if not (consumer.restored_ms and batch.ranges):
             return batch
-        count = self.added.count_alike(consumer.name, batch.ranges)
-        is_full = batch.is_full or count < count_of(batch.ranges)
-        return batch._replace(ranges=slice_of(batch.ranges, 0, count), is_full=is_full)
+        # One approval covers a whole batch, so it must not be given for a new entry.
+        is_old, alike = next(groupby(self._are_old(batch.ranges, consumer.restored_ms)))
+        return _cut(batch, len(list(alike)))._replace(may_be_handled=is_old)
+
+    def _are_old(self, ranges: Sequence[EntryRange], restored_ms: int) -> Iterator[bool]:
+        """Yield for each entry whether it may have been written before a restore."""
+        for part in ranges:
+            if part.log == REPORTS:  # these have no date, and repeating an erasure does no harm
+                yield from [False] * (part.stop - part.start)
+                continue
+            times = dict(self._db.rows(f"SELECT seq, time {_IN_RANGE}", part))
+            for seq in range(part.start, part.stop):  # a set-aside entry may only have its copy
+                yield wall_of(times.get(seq, 0)) < restored_ms
 
     def _next_entries(
         self, consumer: Consumer, *, with_agents: bool, entries_max: int
@@ -397,6 +418,11 @@ class JournalConsumers:
         return self.recheck(self.save(released))
 
 
+def _cut(batch: NextBatch, count: int) -> NextBatch:
+    is_full = batch.is_full or count < count_of(batch.ranges)
+    return batch._replace(ranges=slice_of(batch.ranges, 0, count), is_full=is_full)
+
+
 def count_of(ranges: Iterable[EntryRange]) -> int:
     return sum(part.stop - part.start for part in ranges)
 
@@ -415,6 +441,8 @@ def slice_of(ranges: Iterable[EntryRange], skip: int, count: int) -> list[EntryR
 
 
 def _consumer(row: Sequence[Any]) -> Consumer:
-    ranges = (list(map(EntryRange._make, _RANGE.iter_unpack(packed))) for packed in row[-2:])
-    values: list[Any] = [*row[:-2], *ranges]
+    values = list(row)
+    values[_RANGE_FIELDS] = (
+        list(map(EntryRange._make, _RANGE.iter_unpack(packed))) for packed in row[_RANGE_FIELDS]
+    )
     return Consumer(*values)

@@ -527,6 +527,10 @@ def _release_0_13(database: Database) -> None:
     _add_columns(database, "approvals", "stamp TEXT NOT NULL DEFAULT ''")
     # Any message ID that an earlier release stored may be one that a caller chose.
     _add_columns(database, "tasks_sent", "has_auto_id INTEGER NOT NULL DEFAULT 0")
+    _add_columns(database, "consumers", "restored_ms INTEGER NOT NULL DEFAULT 0")
+    if _columns(database, "consumers"):  # any entry so far may be older than the restore
+        sql = "UPDATE consumers SET restored_ms = 1000 * (unixepoch() + 1) WHERE is_restored"
+        database.execute(sql)
     mark_unlabeled_home(database)
 
 

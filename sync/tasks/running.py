@@ -80,9 +80,15 @@ DELETED_AT_ONCE: Final = 4_096  # results deleted per event loop step; takes 3 m
 BYTES_DELETED_AT_ONCE: Final = 512 << 10
 _HAS_ACTED = -9  # in `task_calls_in_doubt`: the task has begun an irreversible call
 _MAY_HAVE_RUN = -8  # there too: a restore has lost what the task did after the backup
+_MAY_CHANGE = -7  # there too: a user has approved a change of a task that may have run
 # The number of an empty `task_calls` row that marks a task started before release 0.5. The task may
 # have caught the refusal of an upload over 512 KiB, so replay needs the same limit.
 OLD_UPLOADS_MARK: Final = -1
+# A task that this node sends to itself may be marked in `task_calls_in_doubt` before it arrives.
+_UNFINISHED: Final = (
+    "SELECT id FROM tasks_received WHERE finished_ms IS NULL"
+    " UNION SELECT id FROM tasks_sent WHERE ended_ms IS NULL"
+)
 DEATHS_MAX: Final = 2
 DIED: Final = "the node crashed twice while the task ran, and the task made no progress in between"
 STOPPED: Final = "it was running when its owner stopped the node"
@@ -131,8 +137,7 @@ class RunningTasks:
                 " (SELECT id FROM tasks_received WHERE finished_ms IS NULL)"
             )
             self._db.execute(  # `forget` leaves those of a task that made no call
-                "DELETE FROM task_calls_in_doubt WHERE task_id NOT IN"
-                " (SELECT id FROM tasks_received WHERE finished_ms IS NULL)"
+                f"DELETE FROM task_calls_in_doubt WHERE task_id NOT IN ({_UNFINISHED})"  # noqa: S608
             )
             rows = self._db.rows(
                 "SELECT task_id, deaths, calls, (SELECT count(*) FROM task_calls c"
@@ -190,10 +195,11 @@ class RunningTasks:
                 (why,),
             )
             self._db.execute(
-                "INSERT OR IGNORE INTO task_calls_in_doubt"
-                " SELECT id, ? FROM tasks_received WHERE finished_ms IS NULL",
+                f"INSERT OR IGNORE INTO task_calls_in_doubt SELECT id, ? FROM ({_UNFINISHED})",  # noqa: S608
                 (_MAY_HAVE_RUN,),
             )
+            # An approval after an earlier restore says nothing about what followed this backup.
+            self._db.execute("DELETE FROM task_calls_in_doubt WHERE number = ?", (_MAY_CHANGE,))
             self._stop_jobs()
         return len(self.waiting())
 
@@ -213,13 +219,27 @@ class RunningTasks:
         if sent_ms >= self._restored_ms:
             return False
         self.hold(task_id, MAY_REPEAT)
-        self.set_in_doubt(task_id, _MAY_HAVE_RUN, is_in_doubt=True)
+        self.set_may_have_run(task_id, may_have_run=True)
         return True
 
     def may_have_run(self, task_id: bytes) -> bool:
-        """Return whether a restore paused the task, even if it has been resumed since."""
+        """Return whether a restore may have lost some of the task's work, even if it runs again."""
+        return self._has_mark(task_id, _MAY_HAVE_RUN)
+
+    def set_may_have_run(self, task_id: bytes, *, may_have_run: bool) -> None:
+        """Mark a task for `may_have_run`, or unmark it because the owner accepts any repeat."""
+        self.set_in_doubt(task_id, _MAY_HAVE_RUN, is_in_doubt=may_have_run)
+
+    def must_ask_again(self, task_id: bytes) -> bool:
+        """Return whether the task's next change to the outside needs approval, after a restore."""
+        return self.may_have_run(task_id) and not self._has_mark(task_id, _MAY_CHANGE)
+
+    def allow_changes(self, task_id: bytes) -> None:
+        self.set_in_doubt(task_id, _MAY_CHANGE, is_in_doubt=True)
+
+    def _has_mark(self, task_id: bytes, mark: int) -> bool:
         sql = "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ? AND number = ?"
-        return bool(self._db.value(sql, (task_id, _MAY_HAVE_RUN)))
+        return bool(self._db.value(sql, (task_id, mark)))
 
     def hold(self, task_id: bytes, why: str) -> None:
         """Pause a task that is not running, in the open transaction."""
@@ -467,18 +487,19 @@ class RunningTasks:
         """Return whether an irreversible call or an ended subtask has no known outcome.
 
         After a replay `has_diverged`, the agent cannot report what it did, so any of them counts.
-        A task that a restore has paused is in doubt until the owner resumes it.
+        A task that may have run before a restore is in doubt until a user lets it make changes.
         """
-        if task_id in self._held and self.may_have_run(task_id):
+        if self.must_ask_again(task_id):
             return True
         sql = (
             "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ?1"
-            " AND (?2 OR number NOT IN (?3, ?4))"
+            " AND (?2 OR number NOT IN (?3, ?4, ?5))"
             " UNION ALL SELECT 1 FROM tasks_sent WHERE origin_task = ?1 AND"
             " (?2 OR result ->> '$.metadata.inDoubt'"
             " OR result ->> '$.metadata.code' IN ('unknown', 'interrupted')) LIMIT 1"
         )
-        return bool(self._db.value(sql, (task_id, has_diverged, _HAS_ACTED, _MAY_HAVE_RUN)))
+        marks = (_HAS_ACTED, _MAY_HAVE_RUN, _MAY_CHANGE)
+        return bool(self._db.value(sql, (task_id, has_diverged, *marks)))
 
     def _stored_bytes(self, task_id: bytes) -> int:
         total: int | None = self._db.value(

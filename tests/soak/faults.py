@@ -215,10 +215,10 @@ def _restore(mesh: Mesh, node: NodeProcess, began_ms: int, *, copy_age_s: float)
         with mesh.broker.outage_lock:
             unread = unread_tasks(mesh.broker.address, lost_home)
         mesh.start(node)
-        paused = node.client.call(tasks.resume_all)
+        paused = node.client.call(tasks.resume_all, repeat=True)
         resumed = [node.client.call(tasks.get, task_id) for task_id in paused]
         record.resumed.update(key_of(task["title"]) for task in resumed)
-        run(node, "schedule", "run", "ledger")
+        run(node, "schedule", "run", "ledger", "--repeat")
         copied_ms = json.loads(restored.stdout)["made_ms"]
         assert copied_ms > began_ms, f"the copy of {node.name} is from the setup"
         keys = {key_of(task["title"]) for task in (*unfinished, *resumed)}

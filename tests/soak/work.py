@@ -31,7 +31,7 @@ def resume_paused(mesh: Mesh) -> None:
             for task in list(tasks_of(node, "open")):
                 if task.get("is_held") and task["direction"] == "received":
                     mesh.record.resumed.add(key_of(task["title"]))
-                    node.client.call(tasks.resume, task["id"])
+                    node.client.call(tasks.resume, task["id"], repeat=True)
 
 
 class User:

@@ -74,7 +74,7 @@ def test_decision_keeps_its_id_through_a_crash_and_new_code_and_settings(supplie
 
 
 @pytest.mark.parametrize("tier", ["1", pytest.param("2", marks=needs_jail)])
-def test_restored_node_books_no_order_that_may_have_been_approved(tmp_path, monkeypatch, tier):
+def test_restored_node_warns_of_an_order_that_may_have_been_approved(tmp_path, monkeypatch, tier):
     (passphrase := tmp_path / "passphrase").write_text("correct horse")
     passphrase.chmod(0o600)
     with world.directory() as at, world.running(node := world.node(at, "supplier")):
@@ -95,12 +95,14 @@ def test_restored_node_books_no_order_that_may_have_been_approved(tmp_path, monk
         with_passphrase("restore")
         node.start(listen=node.address)
 
-        node.must("approvals", "approve", first["id"])
+        assert node.type("approvals", "approve", first["id"]).code
         node.must("task", "resume", "--all")
+        for request in pending(node, 2):
+            assert "restored from a backup" in request["why"]
+            node.must("approvals", "deny", request["id"])
         for task_id in task_ids:
-            with pytest.raises(OutcomeUnknown, match="restored from a backup"):
+            with pytest.raises(OutcomeUnknown):
                 node.process.client.task(task_id).result(wait_s=WAIT_S)
-        pending(node, 0)
         fresh = node.process.client.send("self/orders", "PO-3")
         node.must("approvals", "approve", pending(node, 1)[0]["id"])
         assert fresh.result(wait_s=WAIT_S) == "booked PO-3 (1)"

@@ -302,17 +302,48 @@ def test_restored_node_books_no_order_twice(tmp_path, monkeypatch):
         with_passphrase("restore")
         node.start(listen=node.address)
 
-        # The owner answers all that is listed, and runs the commands that `status` suggests.
-        node.must("approvals", "approve", *(request["id"] for request in pending()))
+        def statement_of(item):
+            def listed():
+                return [
+                    request["id"]
+                    for request in pending()
+                    if (request["task_id"], request["function"]) == (tasks[item].id, "postgres.use")
+                ]
+
+            wait_until(listed, f"the request for the SQL of {item}")
+            return listed()[0]
+
+        def outcome_here(item):
+            def outcome():
+                return node.type("task", "get", tasks[item].id, "--json").objects[0].get("outcome")
+
+            wait_until(outcome, f"the end of {item}")
+            return outcome()
+
+        assert not pending()
         node.must("task", "cancel", tasks["dropped"].id)
         node.must("task", "resume", "--all")
+        answer(shop, "retried")
         assert tasks["retried"].result(wait_s=WAIT_S) == "7"
         assert type(failure(tasks["dropped"])) is OutcomeUnknown
-        assert type(failure(tasks["waiting"])) is OutcomeUnknown
+        answer(shop, "denied", "deny")
+        assert outcome_here("denied") == "unknown"
+        # A decision does not answer for the statements after it.
+        answer(shop, "booked")
+        shown = node.must("approvals", "show", statement_of("booked")).out
+        assert "wants to send SQL to" in shown
+        assert "restored from a backup" in shown
+        assert node.type("approvals", "always", statement_of("booked"), "--yes").code
+        node.must("approvals", "deny", statement_of("booked"))
+        assert outcome_here("booked") == "unknown"
+        assert tasks["booked"].result(wait_s=WAIT_S) == "7"  # its sender keeps the first answer
+        answer(shop, "waiting")
+        node.must("approvals", "approve", statement_of("waiting"))
+        assert tasks["waiting"].result(wait_s=WAIT_S) == "7"
         fresh = send(shop, order(shop, "fresh"))
         answer(shop, "fresh")
         assert fresh.result(wait_s=WAIT_S) == "7"
-        assert [shop.orders(item) for item in (*tasks, "fresh")] == [1, 0, 0, 0, 1, 1]
+        assert [shop.orders(item) for item in (*tasks, "fresh")] == [1, 0, 1, 0, 1, 1]
 
 
 def test_step_that_ends_beside_an_open_one_leaves_the_mark(shop):

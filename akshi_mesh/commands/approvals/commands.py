@@ -272,7 +272,23 @@ def approve(
             raise UsageError(f"{flag} needs the id of a request to store a fact, and no --note")
         if operations.REMEMBER in functions:
             note = operations.PRIVATE if private else operations.NOT_PRIVATE
+    if ids or yes:
+        questions = _warn_of_repeats(questions, skips=not ids)
     _answer(session, questions, "approve", note, ask=not (ids or yes))
+
+
+def _warn_of_repeats(questions: list[ApprovalInfo], *, skips: bool) -> list[ApprovalInfo]:
+    """Name the requests that may repeat an action. Return those to approve without a prompt."""
+    from akshi_mesh.features.approvals.reasons import MAY_REPEAT
+
+    repeats = [_qualified_id(info) for info in questions if info["why"] == MAY_REPEAT]
+    if not (skips and repeats):
+        for request_id in repeats:
+            output.note(f"{request_id}: {MAY_REPEAT}")
+        return questions
+    output.note(f"skipped {human.plural(len(repeats), 'request')}: {MAY_REPEAT}")
+    output.hint(f"check each, and approve it by its id: akshi-node approvals show {repeats[0]}")
+    return [info for info in questions if info["why"] != MAY_REPEAT]
 
 
 def always(

@@ -116,7 +116,7 @@ def _report(session: Session, restored: Restored) -> None:
     if restored.tasks_held:
         output.note(
             f"paused {human.plural(restored.tasks_held, 'task')} that may have continued after "
-            "the backup"
+            "the backup; a resumed task asks for approval before it changes anything outside"
         )
     output.note(PAUSE_NOTE)
     for note in restored.notes:

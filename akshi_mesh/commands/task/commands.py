@@ -611,17 +611,21 @@ def resume(
     agent: Annotated[
         str | None, Option(metavar="NAME", help="Resume all interrupted tasks of this agent.")
     ] = None,
+    repeat: Annotated[
+        bool, Option("--repeat", help="After a restore, repeat changes without asking.")
+    ] = False,
 ) -> None:
     """Resume a task that was interrupted by a stop or a crash.
 
-    After a restore, the task may repeat what it did since the backup.
+    After a restore, the task asks for approval before its first change to the outside, because it
+    may have made that change since the backup.
 
     Example: akshi-node task resume 9b1c02de
     """
     if (task_id is None) != (every or agent is not None):
         raise UsageError("specify either a task ID, or --all or --agent NAME")
     if task_id is None:
-        ids = session.call(operations.resume_all, agent)
+        ids = session.call(operations.resume_all, agent, repeat=repeat)
         text = (
             f"resumed {human.plural(len(ids), 'task')}"
             if ids
@@ -629,9 +633,9 @@ def resume(
         )
         session.answer({"resumed": ids}, text=text)
     elif session.as_json:
-        output.print_json(session.call(operations.resume, task_id))
+        output.print_json(session.call(operations.resume, task_id, repeat=repeat))
     else:
-        _print_state(session.call(operations.resume, task_id))
+        _print_state(session.call(operations.resume, task_id, repeat=repeat))
 
 
 def _print_state(task: TaskInfo) -> None:

@@ -15,6 +15,7 @@ import trio
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
+from akshi_mesh.features.approvals.reasons import MAY_REPEAT
 from akshi_mesh.features.approvals.remote import RemoteApproval
 from akshi_mesh.features.approvals.rules import (
     LABELS,
@@ -124,14 +125,21 @@ class AlwaysAllow:
         return rule
 
     async def release(self, agent: str, rules: Sequence[str]) -> list[str]:
-        """Approve the local requests that an agent's saved `rules` cover, and return their IDs."""
+        """Approve the local requests that an agent's saved `rules` cover, and return their IDs.
+
+        No rule covers a request that may repeat an action after a restore.
+        """
         local = self.views.approvals
         released = []
         deadline = trio.current_time() + QUEUED_S
         while True:
             has_queue = bool(local.queue.first_tasks(1))
             infos = await self.views.infos(closed=False)
-            pending = [info for info in infos if info["node"] == self._me and not info["answer"]]
+            pending = [
+                info
+                for info in infos
+                if info["node"] == self._me and not (info["answer"] or info["why"] == MAY_REPEAT)
+            ]
             for info in await trio.to_thread.run_sync(self.rules.covered, agent, rules, pending):
                 with suppress(ApprovalRefused):  # it was answered or closed meanwhile
                     subject = bytes.fromhex(info["hash"])

@@ -431,7 +431,9 @@ class LocalApprovals:
                     why = "the call or the configuration has changed"
                     changed.append(self._keep(last.withdrawn(why, now_ms=now_ms)))
             nonce = question.subject.nonce
-            why_not = self._throttle_reason(asker, capability, now_ms)
+            # After a restore, a denial only says that one task had made its change already.
+            is_restored = self.may_have_run(question.task_id)
+            why_not = None if is_restored else self._throttle_reason(asker, capability, now_ms)
             is_called = self.queue.is_called(nonce)
             if why_not is not None and is_called is None:
                 return TooMany(why_not)

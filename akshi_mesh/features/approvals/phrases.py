@@ -349,6 +349,13 @@ KINDS: Final[Mapping[str, CallWording]] = {
     "journal.find-in": CallWording(("journal",), "search a journal"),
     "database.query": CallWording(("statement", "values"), "read its database"),
     "database.execute": CallWording(("statement", "values"), "change its database"),
+    "postgres.use": CallWording(
+        ("database",),
+        "send SQL to a PostgreSQL database",
+        wants="send SQL to {database}",
+        effect="any statement may change the database",
+        target="",
+    ),
     "filesystem.read-file": CallWording(("file",), "read a file", wants="read {file}"),
     "filesystem.read-piece": CallWording(
         ("file", "offset", "length"), "read part of a file", wants="read part of {file}"

@@ -178,7 +178,9 @@ class ConsumerReports:
         if consumer.halt == "changed":
             return f"retrying {self._suspects(consumer)}; the task's outside changes may repeat"
         if consumer.is_restored:
-            return "entries may be handled again, because of the restore or repair"
+            note = "entries may be handled again, because of the restore or repair"
+            asks = "; their changes to the outside wait for approval: akshi-node approvals list"
+            return note + asks if consumer.restored_ms else note
         return ""
 
     def backlog_skipped_note(self, consumer: Consumer) -> str:

@@ -45,7 +45,7 @@ from sync.errors import StorageUnavailable, SubmitRefused
 from sync.journal.consumers import ENTRIES_MAX, NOT_HALTED, Consumer, NextBatch, count_of
 from sync.journal.tables.files import FileRow
 from sync.journal.tables.handled import REPORTS
-from sync.tasks.running import is_task_unfinished
+from sync.tasks.running import RunningTasks, is_task_unfinished
 
 RETRIES: Final = Backoff(5.0, 3_600.0, jitter=0)
 RECHECK_S: Final = 5.0  # for changes that cause no event, such as new code or free disk space
@@ -97,6 +97,7 @@ class ConsumerRunner:
         self._runs = self.configured.runs
         self._mesh = self._runs.mesh
         self._consumers = self._mesh.journals.consumers
+        self._running = RunningTasks(self._runs.database)
         self._notices = ConsumerNotices(self.reports)
         self._files = MissingFiles(self._mesh.journals, self.fetch_file, self.wake)
 
@@ -176,7 +177,8 @@ class ConsumerRunner:
                 author = self.configured.author_of(agent_of(schedule_id))
                 new = Consumer(name, schedule.on_journal or "", author, schedule_id)
                 if self._has_lost_consumers():
-                    return self._consumers.add(replace(new, is_restored=True))
+                    now_ms = self._runs.clock().wall_ms
+                    return self._consumers.add(replace(new, is_restored=True, restored_ms=now_ms))
                 return self._consumers.add(new, from_now=schedule.from_now)
             if consumer.schedule != schedule_id:
                 consumer = self._consumers.save(replace(consumer, schedule=schedule_id))
@@ -278,6 +280,8 @@ class ConsumerRunner:
                 consumer.schedule, count_of(batch.ranges), is_erased=batch.ranges[0].log == REPORTS
             )
             self.outcomes.begin(consumer, task_id, batch, code)
+            if batch.may_be_handled:
+                self._running.set_may_have_run(task_id, may_have_run=True)
         pace.money_left = self.outcomes.money_left(consumer)
         self._set_pauses(consumer, batch, is_cut=count_of(batch.ranges) == size < ENTRIES_MAX)
         # The task may already have been rejected, and then no event follows.
@@ -344,6 +348,13 @@ class ConsumerRunner:
             )
         return not doubt
 
+    def _accept_repeats(self, consumer: Consumer) -> Consumer:
+        """Let the consumer's tasks change things outside without asking about the restore."""
+        with self._mesh.transaction(fsync=True):
+            if consumer.task is not None:
+                self._running.set_may_have_run(consumer.task, may_have_run=False)
+            return self._consumers.save(replace(consumer, restored_ms=0))
+
     def _drop_restored_task(self, consumer: Consumer) -> Consumer:
         """Cancel the task that was running at the backup, with the patches that it had staged."""
         assert consumer.task is not None, "it has a batch"
@@ -356,12 +367,18 @@ class ConsumerRunner:
     ) -> ScheduleInfo:
         """Let a consumer continue now. Raises Denied if it is busy, or has nothing to skip."""
         consumer = self._load(schedule_id)
+        if repeats and consumer.restored_ms and not consumer.is_restored:
+            self._accept_repeats(consumer)
+            note = "entries from before the restore no longer need approval"
+            return replace(self.reports.info(schedule_id), note=note)
         if repeats and not consumer.is_restored:
             why = f"--repeat does not apply: {schedule_id} does not wait after a restore or repair"
             raise Denied(why, hint=f"akshi-node schedule run {schedule_id}")
         if consumer.is_restored:
             is_certain = await self._prepare_restored(consumer, has_chosen=skips or repeats)
             consumer = self._load(schedule_id)
+            if repeats:
+                consumer = self._accept_repeats(consumer)
             skips_backlog = skips and not is_certain
             has_added = self._consumers.added.journals(consumer.name, consumer.batch)
             if consumer.batch and (has_added or skips_backlog):

@@ -91,6 +91,11 @@ class _NoMemory:
     def may_have_run(self, task_id: bytes) -> bool:  # noqa: ARG002 - protocol
         return False
 
+    must_ask_again = may_have_run
+
+    def allow_changes(self, task_id: bytes) -> None:
+        """Record nothing."""
+
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         """Discard the result."""
 

@@ -26,13 +26,14 @@ def _pass_over_due_tasks(database: Database) -> list[str]:
 
 def _hold_consumers(database: Database, incomplete: frozenset[str]) -> str:
     from akshi_mesh.features.schedule.restore import hold_consumers, note_lost_consumers
+    from akshi_mesh.process.machine_clock import wall_ms
     from sync.journal.tables import consumer_losses
 
     if consumer_losses.are_consumers_lost(incomplete):
         note_lost_consumers(database)
     consumer_losses.repeat_reports_if_lost(database, incomplete)
     is_in_doubt = consumer_losses.is_progress_in_doubt(incomplete)
-    return "; ".join(hold_consumers(database)) if is_in_doubt else ""
+    return "; ".join(hold_consumers(database, wall_ms())) if is_in_doubt else ""
 
 
 def _copy_progress(old: Database, database: Database, logs: Set[bytes]) -> None:

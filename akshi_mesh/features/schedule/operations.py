@@ -195,7 +195,7 @@ async def run(
     agent: ScheduleName,
     *,
     skip: Annotated[bool, "Pass over the entry at which a consumer has stopped or waits."] = False,
-    repeat: Annotated[bool, "After a restore, continue although additions may repeat."] = False,
+    repeat: Annotated[bool, "After a restore, let additions and changes repeat."] = False,
 ) -> ScheduleInfo:
     """Start an agent's scheduled task now, without changing the schedule.
 

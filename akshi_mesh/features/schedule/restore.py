@@ -33,7 +33,7 @@ def pass_over_due_tasks(database: Database, now_ms: int) -> list[str]:
                 notes.append(f"reminders that fell due after the backup will arrive again: {count}")
         if database.has_table("schedules"):
             skipped += _skip_configured(database, now_ms)
-        notes += hold_consumers(database)
+        notes += hold_consumers(database, now_ms)
     return notes + [
         f"schedule {schedule_id} continues at its next time, because it may have run after the "
         f"backup; to run it now: akshi-node schedule run {schedule_id}"
@@ -41,12 +41,12 @@ def pass_over_due_tasks(database: Database, now_ms: int) -> list[str]:
     ]
 
 
-def hold_consumers(database: Database) -> list[str]:
+def hold_consumers(database: Database, now_ms: int) -> list[str]:
     """Make each consumer wait for the owner, in the caller's transaction, and return notes."""
     consumers = JournalConsumers(database)
     held = consumers.all() if has_consumer_tables(database) else []
     for consumer in held:
-        consumers.save(replace(consumer, is_restored=True))
+        consumers.save(replace(consumer, is_restored=True, restored_ms=now_ms))
     return list(map(describe_restored, held))
 
 

@@ -849,18 +849,22 @@ async def cancel(tasks: TaskService, caller: Caller, task_id: TaskId) -> TaskInf
 
 
 @operations.changes()
-async def resume(tasks: TaskService, task_id: TaskId) -> TaskInfo:
+async def resume(tasks: TaskService, task_id: TaskId, *, repeat: bool = False) -> TaskInfo:
     """Resume a task that was interrupted by a stop or a crash.
+
+    After a restore, it asks before its first change to the outside, unless `repeat` is set.
 
     Example: akshi-node task resume 9b1c02de
     """
-    return tasks.resume(task_id)
+    return tasks.resume(task_id, repeats=repeat)
 
 
 @operations.changes(timeout_s=PATIENT_S)
-async def resume_all(tasks: TaskService, agent: str | None = None) -> list[str]:
+async def resume_all(
+    tasks: TaskService, agent: str | None = None, *, repeat: bool = False
+) -> list[str]:
     """Resume all interrupted tasks, or one agent's, and return their ids."""
-    return await tasks.resume_all(agent)
+    return await tasks.resume_all(agent, repeats=repeat)
 
 
 @operations.changes(timeout_s=PATIENT_S)

@@ -541,14 +541,14 @@ class TaskService:
             self.mesh.after_commit(effects)
         return self._info(self.mesh.tasks.views.get(view.id))
 
-    def resume(self, task_id: str) -> TaskInfo:
+    def resume(self, task_id: str, *, repeats: bool = False) -> TaskInfo:
         view = self._view(task_id)
         if not self.running.why_held(view.id) or view.is_ended:
             raise BadRequest(f"task {view.id.hex()[:8]} is not waiting to be resumed")
-        self._resume([view.id])
+        self._resume([view.id], repeats=repeats)
         return self._info(self.mesh.tasks.views.get(view.id))
 
-    async def resume_all(self, agent: str | None) -> list[str]:
+    async def resume_all(self, agent: str | None, *, repeats: bool = False) -> list[str]:
         """Resume interrupted tasks, oldest first, and return their ids. Raises UnknownAgent."""
         held = self.running.waiting(agent)
         resumed = []
@@ -557,15 +557,17 @@ class TaskService:
         for start in range(0, len(held), RESUMED_AT_ONCE):
             # A task may have ended or been resumed since the last checkpoint.
             batch = list(filter(self.running.why_held, held[start : start + RESUMED_AT_ONCE]))
-            self._resume(batch)
+            self._resume(batch, repeats=repeats)
             resumed += [task_id.hex() for task_id in batch]
             await trio.lowlevel.checkpoint()
         return resumed
 
-    def _resume(self, task_ids: list[bytes]) -> None:
+    def _resume(self, task_ids: list[bytes], *, repeats: bool) -> None:
         with self.mesh.transaction():
             for task_id in task_ids:
                 self.running.release(task_id)
+                if repeats:
+                    self.running.set_may_have_run(task_id, may_have_run=False)
                 self.mesh.after_commit(self.mesh.tasks.handle(TaskResumed(task_id), self.clock()))
 
     async def replay(self, task_id: str) -> TaskReplayed:

@@ -26,7 +26,7 @@ CONSUMERS_SCHEMA: Final = (
         task BLOB, changes INTEGER NOT NULL, has_spent INTEGER NOT NULL, halt TEXT NOT NULL,
         failed_task BLOB, failures INTEGER NOT NULL, paid_failures INTEGER NOT NULL,
         code TEXT NOT NULL, may_repeat INTEGER NOT NULL, is_restored INTEGER NOT NULL,
-        batch BLOB NOT NULL, suspects BLOB NOT NULL
+        batch BLOB NOT NULL, suspects BLOB NOT NULL, restored_ms INTEGER NOT NULL DEFAULT 0
     ) STRICT""",
     """CREATE TABLE IF NOT EXISTS consumer_handled (
         consumer TEXT NOT NULL, log BLOB NOT NULL, start INTEGER NOT NULL, stop INTEGER NOT NULL,

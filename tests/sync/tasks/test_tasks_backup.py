@@ -66,7 +66,25 @@ def test_task_lost_in_a_restore_is_held_on_request_and_later_tasks_run(holds: bo
     with bob.db.transaction():
         bob.store.running.release(lost)
     assert bob.store.running.may_have_run(lost) is holds
+    assert bob.store.running.is_in_doubt(lost) is holds
+    assert bob.store.running.must_ask_again(lost) is holds
+    with bob.db.transaction():
+        bob.store.running.allow_changes(lost)
+    assert not bob.store.running.must_ask_again(lost)
     assert not bob.store.running.is_in_doubt(lost)
+
+
+def test_each_restore_makes_a_task_ask_again_even_before_it_has_arrived() -> None:
+    ann = Node("ann", Clock())
+    running = ann.store.running
+    task_id = ann.submit(ann)
+    assert ann.store.received.get(task_id) is None
+    for _ in range(2):
+        running.hold_unfinished("restored")
+        running.load()
+        assert running.must_ask_again(task_id)
+        with ann.db.transaction():
+            running.allow_changes(task_id)
 
 
 def test_task_that_a_restored_node_refuses_may_have_run() -> None:

@@ -81,6 +81,14 @@ class CallLog:
         return self.running.may_have_run(task_id)
 
     @refuse_without_storage()
+    def must_ask_again(self, task_id: bytes) -> bool:
+        return self.running.must_ask_again(task_id)
+
+    @refuse_without_storage()
+    def allow_changes(self, task_id: bytes) -> None:
+        self.running.allow_changes(task_id)
+
+    @refuse_without_storage()
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         with _refuse_over_limit():
             self.running.conclude(task_id, number, answer)

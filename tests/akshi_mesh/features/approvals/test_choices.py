@@ -335,6 +335,10 @@ async def test_release_also_approves_the_calls_in_the_queue(nursery, file, monke
     await eventually(lambda: len(local.queue.first_tasks(9)) == 4)
     info = service.views.find(local.table.open()[0].id)
     assert covered_after(file, ("labels", file.default(info).scope), info) == [True]
+    with monkeypatch.context() as restored:
+        restored.setattr("akshi_mesh.features.approvals.always.QUEUED_S", 0)
+        restored.setattr(local, "may_have_run", lambda _: True)
+        assert await service.always.release("a", ["call-tool files/edit"]) == []
     assert len(await service.always.release("a", ["call-tool files/edit"])) == 12
 
 
