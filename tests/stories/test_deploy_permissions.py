@@ -345,22 +345,22 @@ def test_unpacked_agent_and_misspelled_tag_give_hints(nodes, tmp_path):
 
 def test_rules_that_require_approval_outlive_a_removal_but_not_a_purge(nodes, tmp_path):
     ann, bob = nodes
-    bob.must("deploy", "allow", "ann", "--agent", "asked", "--cap", "journal")
+    bob.must("deploy", "allow", "ann", "--agent", "guarded", "--cap", "journal")
 
     def redeploy(version):
-        file = package(tmp_path, "asked", version, "journal")
+        file = package(tmp_path, "guarded", version, "journal")
         assert deploy(ann, file)["state"] == "running", bob.must("deploy", "received").out
-        return section(bob, "asked")
+        return section(bob, "guarded")
 
     redeploy("1")
     with changing(bob.process.config) as edit:
         rules = {"journal": {"allow": ["append"]}, "database": False, "decision": True}
-        edit.set((*edit.agent("asked"), "approval"), rules)
-        edit.set((*edit.agent("asked"), "labels"), {"allow": ["POST https://a.example"]})
+        edit.set((*edit.agent("guarded"), "approval"), rules)
+        edit.set((*edit.agent("guarded"), "labels"), {"allow": ["POST https://a.example"]})
     bob.must("reload")
     for version in ("2", "3"):
-        ann.must("agents", "remove", "asked", "--everywhere", "--yes")
+        ann.must("agents", "remove", "guarded", "--everywhere", "--yes")
         settings = redeploy(version)
         assert (settings["approval"], settings["labels"]) == ({"journal": {"when": "always"}}, {})
-    bob.must("agents", "remove", "asked", "--purge", "--yes")
+    bob.must("agents", "remove", "guarded", "--purge", "--yes")
     assert not {"approval", "labels"} & redeploy("4").keys()
