@@ -71,7 +71,8 @@ def upgrade_at_start(
     else:
         report(record_files.retry_unreadable(home, database))
     upgrade = _upgrade_files(home, database, file, others, report)
-    upgraded = _upgrade_labels(home, database, file, others, report) or (upgrade and upgrade.config)
+    labeled = _upgrade_labels(home, database, file, others, report)
+    upgraded = labeled or (upgrade.config if upgrade else None)
     _leave_for_restart(home, notes)
     if upgraded is None:
         return config

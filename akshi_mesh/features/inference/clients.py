@@ -39,6 +39,7 @@ from sandbox.pacing.rate import Rate
 from sandbox.pacing.signal import Signal
 from sandbox.ports import Ports, RememberedAnswer, TaskRun
 from sandbox.rules.approvals import RiskTable
+from sandbox.rules.approvals import ApprovalRule
 from sandbox.rules.budget import MICRO_MAX, Money, SpendPolicy
 from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import Permissions, permissions_of_client
@@ -46,6 +47,7 @@ from sync.storage.database import Database
 
 TASK_ID_BYTES: Final = 32
 WAIT_MS: Final = 3_600_000  # the longest wait for an approval
+APPROVAL_S: Final = 300  # less than for an agent, since the client holds a connection open
 CONTEXTS_MAX: Final = 512  # there are at most 256 clients; their names may change
 FLUSH_S: Final = 1.1  # audit records of refusals are coalesced for one second
 log = structlog.get_logger()
@@ -375,7 +377,10 @@ class ModelClients:
     def _context(self, agent: str, rate: Rate | None, policy: SpendPolicy | None) -> AgentContext:
         """Return the state shared by all of a client's requests, such as its rate limiter."""
         rates = {Capability.INFERENCE: rate} if rate else {}
-        spec = AgentSpec(agent, "", frozenset({Capability.INFERENCE}), rates=rates, spend=policy)
+        approval = {Capability.INFERENCE: ApprovalRule(timeout_s=APPROVAL_S)}
+        spec = AgentSpec(
+            agent, "", frozenset(approval), approval=approval, rates=rates, spend=policy
+        )
         context = self._contexts.get(spec.name)
         if context is None:
             if len(self._contexts) >= CONTEXTS_MAX:
