@@ -38,8 +38,7 @@ from sandbox.models.protocol import NO_MODEL, argument_of
 from sandbox.pacing.rate import Rate
 from sandbox.pacing.signal import Signal
 from sandbox.ports import Ports, RememberedAnswer, TaskRun
-from sandbox.rules.approvals import RiskTable
-from sandbox.rules.approvals import ApprovalRule
+from sandbox.rules.approvals import ApprovalRule, RiskTable
 from sandbox.rules.budget import MICRO_MAX, Money, SpendPolicy
 from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import Permissions, permissions_of_client

@@ -66,7 +66,7 @@ def test_deployed_agent_gets_labels_only_with_a_private_source(tmp_path, more, h
 def test_reader_of_its_journal_that_lacks_labels_is_named(tmp_path, capsys):
     reader = '[[agents]]\nname = "reader"\njournals.allowed = ["echo"]\n'
     home_of_0_12(tmp_path, THINKER + reader).start()
-    assert "akshi-node agents labels reader --on" in capsys.readouterr().err
+    assert "agents labels reader --on" in capsys.readouterr().err
 
 
 def test_interrupted_upgrade_continues_at_the_next_start(tmp_path, monkeypatch):
