@@ -14,11 +14,14 @@ from sync.embeddings import TEXT_CHARS_MAX
 SHARED_LETTERS: Final = 4  # any two sentences are likely to share three
 SHARED_SYLLABLES: Final = 2  # the length of most Chinese, Japanese and Korean words
 _TYPO_LETTERS_MAX: Final = 8  # a longer word with one typo still shares enough letters in a row
-_SYLLABLES: Final = r"\u3040-\u30ff\u3400-\u9fff\uac00-\ud7af\U00020000-\U0003ffff"
-_UNSPACED: Final = r"\u0e00-\u109f\u1780-\u17ff"  # Thai, Lao, Tibetan, Myanmar and Khmer
-_INDIC: Final = r"\u0900-\u0963\u0966-\u0dff"  # with the vowel signs, which `\w` leaves out
+# The groups are a run of syllables, a run of Thai, Lao, Tibetan, Myanmar or Khmer, and a word of
+# any other script. The Indic ranges add the vowel signs, which `\w` leaves out.
 _RUN: Final = re.compile(
-    rf"([{_SYLLABLES}]+)|([{_UNSPACED}]+)|((?:[{_INDIC}]|[^\W{_SYLLABLES}{_UNSPACED}])+)"
+    r"([\u3040-\u30ff\u3400-\u9fff\uac00-\ud7af\U00020000-\U0003ffff]+)"
+    r"|([\u0e00-\u109f\u1780-\u17ff]+)"
+    r"|((?:[\u0900-\u0963\u0966-\u0dff]"
+    r"|[^\W\u3040-\u30ff\u3400-\u9fff\uac00-\ud7af\U00020000-\U0003ffff"
+    r"\u0900-\u109f\u1780-\u17ff])+)"
 )
 _ACCENTS: Final = dict.fromkeys(range(0x300, 0x370))
 
