@@ -27,8 +27,10 @@ def stamp_of(agent: AgentSpec | None) -> str:
 def with_current_quorum(approval: Approval, agent: AgentSpec | None) -> Approval:
     """Return the request with the quorum of `agent`, if the owner has raised it meanwhile."""
     subject = approval.subject
-    is_bound = bool(subject.policy_hash)  # decisions and deployments are not
-    if agent is None or not is_bound or approval.state is not ApprovalState.PENDING:
+    if agent is None or approval.state is not ApprovalState.PENDING:
+        return approval
+    # Decisions and deployments have no policy hash, and their quorum is fixed.
+    if subject.policy_hash in {b"", digest_of(fingerprint(agent))}:
         return approval
     rule = agent.approval.get(subject.capability, RULE_DEFAULT)
     return replace(approval, quorum=max(approval.quorum, rule.quorum))
