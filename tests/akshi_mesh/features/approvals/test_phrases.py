@@ -15,6 +15,7 @@ from sandbox.assistant.calls.routes import GUARDED_FUNCTIONS
 from sandbox.hostcall import FUNCTIONS
 from sandbox.rules.approvals import DECISION
 from sandbox.rules.labels import SPEECH, THE_WEB
+from sandbox.rules.postgres_admission import USE_FUNCTION
 from tests.akshi_mesh.gateways.dashboard.approval_requests import question
 
 DESKTOP = "did:key:z6MkDesktop"
@@ -285,7 +286,7 @@ def test_schedule_is_named_in_the_request_but_not_in_a_notification():
 
 
 def test_each_kind_names_the_arguments_of_a_known_function():
-    assert KINDS.keys() <= FUNCTIONS.keys() | GUARDED_FUNCTIONS.keys() | {DECISION}
+    assert KINDS.keys() <= FUNCTIONS.keys() | GUARDED_FUNCTIONS.keys() | {DECISION, USE_FUNCTION}
     for function in KINDS.keys() & FUNCTIONS.keys():
         assert len(KINDS[function].names) == len(FUNCTIONS[function]), function
 

@@ -129,7 +129,7 @@ class FixedTasks:
     def cancel(self, _: Caller, _task_id: str) -> TaskInfo:
         return info("TASK_STATE_CANCELED")
 
-    def resume(self, _task_id: str) -> TaskInfo:
+    def resume(self, _task_id: str, *, repeats: bool = False) -> TaskInfo:
         return info("TASK_STATE_WORKING", final=False)
 
     async def replay(self, _task_id: str) -> TaskReplayed:
