@@ -43,7 +43,7 @@ def test_repeated_id_is_refused_for_a_year_after_its_task_was_deleted(client):
     run(ann, bob, message_id="PO-17", client=client)
     for days in 8, 356:
         let_days_pass(days, ann, bob)
-        with pytest.raises(SubmitRefused, match="'PO-17'.*result is no longer stored"):
+        with pytest.raises(SubmitRefused, match=r"'PO-17'.*result is no longer stored"):
             run(ann, bob, message_id="PO-17", client=client)
         ann.restart()
         linked(ann, bob)
