@@ -11,7 +11,7 @@ import pytest
 
 from akshi_mesh.config.edit import ConfigEdit
 from identity.trust import Capability
-from tests.akshi_mesh.config.test_owner_examples import DECLARED, ENDPOINTS, GATE
+from tests.akshi_mesh.config.owner_examples import DECLARED, ENDPOINTS, GATE
 from tests.releases import record
 from tests.releases.copies_home import LISTEN
 from tests.releases.nodes import wait_for

@@ -10,48 +10,12 @@ import pytest
 
 from akshi_mesh.config.load import load_config
 from sandbox.rules.endpoint import Url
+from tests.akshi_mesh.config.owner_examples import APPROVAL, DECLARED, ENDPOINTS, GATE
 from tests.promises import world
 from tests.promises.world import HOSTILE, wait_until
 
 pytestmark = pytest.mark.slow("processes")
 
-DECLARED = """\
-[[agents]]
-name = "researcher"
-wasm_path = "researcher.wasm"
-
-[agents.capabilities]
-inference = true
-journal = true
-http_fetch = true
-database = true
-a2a = true
-mcp = true
-"""
-
-ENDPOINTS = """\
-[[agents]]
-name = "researcher"
-
-[agents.capabilities]
-http_fetch = true
-
-[agents.endpoints]
-allowed = ["api.example.com", "cdn.example.com"]
-"""
-
-# The published example shows this as the continuation of an earlier entry.
-APPROVAL = """\
-[[agents]]
-name = "researcher"
-
-[agents.capabilities]
-http_fetch = true
-
-[agents.approval]
-http_fetch = true   # Require approval for each HTTP request
-"""
-GATE = APPROVAL.partition("\n\n[agents.approval]")
 CALLS = [
     ["http-fetch.fetch", '{"method": "GET", "url": "https://other.example.com/"}'],
     ["journal.read", "", 1],
