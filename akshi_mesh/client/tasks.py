@@ -25,8 +25,8 @@ from akshi_mesh.client.parts import is_invalid_input, parts_of
 from akshi_mesh.client.requests import RequestSender, expecting_a_node
 from akshi_mesh.client.streams import EventStream
 from akshi_mesh.errors import Error, UsageError
+from identity.auto_ids import auto_id
 from identity.blobs import fits_inline, kind_of
-from sync.tasks.auto_ids import auto_id
 from sync.tasks.states import TaskState
 
 if TYPE_CHECKING:
@@ -166,7 +166,7 @@ class TaskSession:
             with before_sending(options):
                 raise UsageError(f"expires_s must be a positive number of seconds, not {expires_s}")
         passed = content | {key: options[key] for key in _OPTIONS_FOR_NODE if options.get(key)}
-        passed.setdefault("message_id", auto_id())
+        passed.setdefault("message_id", auto_id(os.urandom(16)))
         arguments = self._operations.send.bind(agent, **passed, wait_s=self.left_s(wait_s))
         may_be_stored = bool(options.get("message_id"))
 

@@ -23,8 +23,8 @@ from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, Turn
 from akshi_mesh.gateways.transcript import ChatMessage, Transcript, digest_of
 from akshi_mesh.presentation.image_guard import unguarded
+from identity.auto_ids import AUTO_MARK
 from sandbox.pacing.rate import settle
-from sync.tasks.auto_ids import AUTO_MARK
 
 CONVERSATIONS_MAX: Final = 100  # recent conversations searched, per client and agent
 QUESTION_PAGES_MAX: Final = 10  # pages of 50 waiting tasks; older questions are not found

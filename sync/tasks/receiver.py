@@ -11,13 +11,13 @@ from functools import partial
 from operator import countOf, itemgetter
 from typing import Any, Self
 
+from identity.auto_ids import is_chosen
 from identity.envelope import Envelope, Kind
 from identity.keys import Did
 from sync.clock import Moment
 from sync.errors import MalformedTask
 from sync.hook import Hook
 from sync.tasks import messages
-from sync.tasks.auto_ids import is_chosen
 from sync.tasks.delegated import is_from_client
 from sync.tasks.dialogue import (
     in_context,

@@ -11,12 +11,12 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
+from identity.auto_ids import AUTO_MARK, is_chosen
 from identity.envelope import Author, Envelope, Kind
 from identity.trust import Scope
 from sync.clock import DAY_MS, ClockStep, Moment
 from sync.errors import MalformedTask, OutboxFull, ResultGone, SubmitRefused, UnknownTask
 from sync.tasks import dialogue, messages
-from sync.tasks.auto_ids import AUTO_MARK, is_chosen
 from sync.tasks.conversations import sent_conversation
 from sync.tasks.delegated import is_for_owner
 from sync.tasks.events import SHARE_OF_AGENTS, Changed, Effect, TaskLimits

@@ -271,6 +271,18 @@ def test_orders_that_share_a_process_are_separated_parked_and_answered_in_any_or
         assert [shop.orders(item) for item in items] == [0, 1, 1, 0, 1, 1]
 
 
+def request_for_sql(node, task_id):
+    def listed():
+        return [
+            request["id"]
+            for request in node.must("approvals", "list", "--json").objects
+            if (request["task_id"], request["function"]) == (task_id, "postgres.use")
+        ]
+
+    wait_until(listed, f"the request for the SQL of {task_id}")
+    return listed()[0]
+
+
 def test_restored_node_books_no_order_twice(tmp_path, monkeypatch):
     """The backup does not know which orders were answered after it."""
     (passphrase := tmp_path / "passphrase").write_text("correct horse")
@@ -283,9 +295,6 @@ def test_restored_node_books_no_order_twice(tmp_path, monkeypatch):
             with monkeypatch.context() as patch:
                 patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
                 node.must(command, str(tmp_path / "backup"))
-
-        def pending():
-            return node.must("approvals", "list", "--json").objects
 
         items = "booked", "denied", "waiting", "dropped"
         tasks = {item: send(shop, order(shop, item)) for item in items}
@@ -303,15 +312,7 @@ def test_restored_node_books_no_order_twice(tmp_path, monkeypatch):
         node.start(listen=node.address)
 
         def statement_of(item):
-            def listed():
-                return [
-                    request["id"]
-                    for request in pending()
-                    if (request["task_id"], request["function"]) == (tasks[item].id, "postgres.use")
-                ]
-
-            wait_until(listed, f"the request for the SQL of {item}")
-            return listed()[0]
+            return request_for_sql(node, tasks[item].id)
 
         def outcome_here(item):
             def outcome():
@@ -320,7 +321,7 @@ def test_restored_node_books_no_order_twice(tmp_path, monkeypatch):
             wait_until(outcome, f"the end of {item}")
             return outcome()
 
-        assert not pending()
+        assert not node.must("approvals", "list", "--json").objects
         node.must("task", "cancel", tasks["dropped"].id)
         node.must("task", "resume", "--all")
         answer(shop, "retried")

@@ -38,8 +38,8 @@ from akshi_mesh.presentation import diagnostics, human
 from akshi_mesh.presentation.diff import is_patch, read_diff
 from akshi_mesh.presentation.git_turns import is_git_request, shown_turns
 from akshi_mesh.presentation.questions import reply_command
+from identity.auto_ids import auto_id
 from identity.blobs import kind_of
-from sync.tasks.auto_ids import auto_id
 
 if TYPE_CHECKING:
     from akshi_mesh.assistant.chat.keyboard import Keyboard
@@ -229,7 +229,7 @@ class TerminalChat:
     def _begin(self, parts: list[dict[str, Any]]) -> ChatTurn:
         self._name = name = self._name or secrets.token_hex(6)
         session = self._session
-        message_id = auto_id()
+        message_id = auto_id(secrets.token_bytes(16))
 
         def send() -> ChatTurn:
             task = session.call(

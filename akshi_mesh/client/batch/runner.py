@@ -34,11 +34,11 @@ from akshi_mesh.client.values import ResultReader
 from akshi_mesh.errors import CommandFailed, Refused, UsageError
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import forgotten_ms
+from identity.auto_ids import auto_id
 from identity.blobs import COUNTED_BYTES_MIN, kind_of
 from identity.errors import Malformed
 from sandbox.formats import guest_json
 from sandbox.pacing.backoff import Backoff
-from sync.tasks.auto_ids import auto_id
 
 FAILURES_MAX: Final = 20  # in a row, so that a bad release cannot use up the inputs
 BACKOFF: Final = Backoff(1.0, 60.0)
@@ -181,7 +181,7 @@ class BatchRunner:
         sent = await self._call(operations.send_many, self.target, [])
         self._mark = sent["mark"]
         caller = f"client {sent['client']}" if sent["client"] else "owner"
-        given = BatchBinding(auto_id(), sent["node"], caller, sent["target"])
+        given = BatchBinding(auto_id(os.urandom(16)), sent["node"], caller, sent["target"])
         stored = self._state.binding
         if stored is None and (self.cancel or self.retry_failed):
             why = f"no batch was found at {self.path}"

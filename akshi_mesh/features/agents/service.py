@@ -50,6 +50,7 @@ from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import AuditLog
+from identity.auto_ids import AUTO_MARK
 from identity.keys import Did
 from identity.permissions import POSTGRES
 from identity.trust import Capability
@@ -62,7 +63,6 @@ from sandbox.rules.names import NAME_PATTERN
 from sandbox.runtimes.python.source import shared_digest
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
 from sync.storage.database import Database
-from sync.tasks.auto_ids import AUTO_MARK
 from sync.tasks.conversations import ConversationTable
 
 if TYPE_CHECKING:  # commands that only read files need no supervisor

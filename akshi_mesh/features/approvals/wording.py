@@ -140,15 +140,15 @@ def omission_of(info: ApprovalInfo) -> str:
         return ""
     if files := info.get("files"):
         omitted = f"the content of {plural(len(files), 'file')}"
-        command = f"show {info['id']} --file 1 --output PATH"
+        command = f"akshi-node approvals show {info['id']} --file 1 --output PATH"
     else:
         omitted = f"{omitted_bytes:,} bytes of the prompt"
-        command = f"prompt {info['id']}"
+        command = f"akshi-node approvals prompt {info['id']}"
     if info["state"] != "pending":
         return omitted
     where = "" if info["name"] == "self" else f"{run_on(info['name'])} "
     verb = "save one" if files else "read them"
-    return revealed(f"{omitted}; to {verb}: {where}akshi-node approvals {command}")
+    return revealed(f"{omitted}; to {verb}: {where}{command}")
 
 
 def _files(info: ApprovalInfo) -> Iterator[tuple[str, str]]:

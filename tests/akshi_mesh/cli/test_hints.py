@@ -306,6 +306,7 @@ ELSEWHERE = {  # other tests run these as printed
     "task push X --conversation X": "tests/stories/test_coding_agent.py",
     "fsck --compact": "tests/akshi_mesh/commands/node/test_compact.py",
     "approvals prompt X": "tests/akshi_mesh/features/approvals/test_long_prompts.py",
+    "approvals show X --file 1 --output PATH": "tests/stories/test_approved_files.py",
     "approvals show X --file PATH": "tests/stories/test_dashboard.py",
     "agents allow AGENT postgres:NAME --url URL": "tests/promises/test_database_commands.py",
     "agents allow X postgres:NAME --url URL --url-env VARIABLE": "tests/stories/shop.py",

@@ -38,8 +38,8 @@ from akshi_mesh.http.server import Stream
 from akshi_mesh.presentation.delegated import checkout_commands
 from akshi_mesh.presentation.diff import Diff, is_patch
 from akshi_mesh.presentation.git_turns import is_git_request, shown_turns
+from identity.auto_ids import AUTO_MARK
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, blob_at, fits_inline, kind_of
-from sync.tasks.auto_ids import AUTO_MARK
 
 PAGE: Final = 30  # conversations per page
 APPROVALS_MAX: Final = 8  # approval requests displayed at a time
