@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from contextlib import suppress
+from importlib import resources
 from pathlib import Path
 from typing import Final
 
@@ -44,7 +45,11 @@ def runner_files(folder: str) -> dict[str, str]:
         text = (SDK.parents[2] / path).read_text("utf-8")
         for package in ("identity", "sandbox"):
             text = text.replace(f"\nfrom {package}", f"\nfrom {_PRIVATE}.{package}")
+        text = text.replace(" import tomli\n", f" from {_PRIVATE} import tomli\n")
         modules[f"{_PRIVATE}/{path}"] = text
+    for file in resources.files("tomli").iterdir():  # the agent's `tomllib` may lack TOML 1.1
+        if file.name.endswith(".py"):
+            modules[f"{_PRIVATE}/tomli/{file.name}"] = file.read_text("utf-8")
     files = {f"{folder}/{path}": text for path, text in modules.items()}
     for path in _CPU_FILES:  # onnxruntime and PyTorch choose their kernels by these
         with suppress(OSError), Path(path).open(encoding="utf-8", errors="replace") as lines:

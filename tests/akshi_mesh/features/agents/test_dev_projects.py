@@ -201,7 +201,7 @@ def test_agent_imports_the_package_in_src(node, project, active, mode):
 
 
 def test_jailed_agent_reads_the_version_of_its_project(node, project):
-    settings = "[build-system]\n[project]\nname = 'prices'\nversion = '1.2'"
+    settings = "project = {\nname = 'prices', version = '1.2',\n}\n[build-system]"  # TOML 1.1
     (project / "pyproject.toml").write_text(settings)
     (project / "agent.py").write_text(
         "from importlib.metadata import version\ndef answer(task):\n    return version('prices')\n"

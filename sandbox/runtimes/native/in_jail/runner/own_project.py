@@ -20,11 +20,12 @@ class OwnProject:
         return None
 
     def find_distributions(self, context: Any = None) -> list[Any]:
-        import tomllib
         from importlib.metadata import PathDistribution
 
+        import tomli
+
         try:
-            settings = tomllib.loads((self._folder / "pyproject.toml").read_text("utf-8"))
+            settings = tomli.loads((self._folder / "pyproject.toml").read_text("utf-8"))
             name, version = settings["project"]["name"], settings["project"]["version"]
             is_asked = _canonical(name) == _canonical(getattr(context, "name", None) or "")
         except OSError, ValueError, KeyError, TypeError:
