@@ -28,6 +28,7 @@ def test_no_rule_allows_a_change_that_may_repeat(rule):
     waits_long = ApprovalRule("always", TIMEOUT_S_MAX)
     expected = NeedApproval(allowed.target, allowed.risk, waits_long, is_for_restore=True)
     assert decide(agent_with(rule), SEND, RESTORED) == expected
+    assert decide(agent_with(rule), SEND, replace(RESTORED, is_asked=True)) == expected
 
 
 def test_restore_neither_lowers_a_quorum_nor_asks_about_a_refused_call():
