@@ -137,6 +137,9 @@ async def test_relay_holds_an_entry_until_the_peer_behind_it_has_its_file(tmp_pa
         relay = depot.node.mesh.journals.retention.relay
         await until(lambda: relay.takers(JOURNAL) == [(1, office.key)])
         await until(lambda: "holds entries for office" in depot.warnings())
+        with monkeypatch.context() as restarted:  # then it has no link to a peer that is offline
+            restarted.setattr(relay, "_link", lambda _peer, _journal: None)
+            await depot.node.journal.trimmer.trim_all()
         assert depot.has(place)
         resume.set()
         await until(lambda: not depot.row(place))
