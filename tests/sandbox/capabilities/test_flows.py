@@ -12,7 +12,7 @@ from sandbox.capabilities.base import Allow, Deny, Effect, HostCall, no_flow
 from sandbox.capabilities.steps import RecordStep
 from sandbox.errors import PortRefused
 from sandbox.rules.approvals import ApprovalRule
-from sandbox.rules.endpoint import WEB
+from sandbox.rules.endpoint import WEB, EndpointRule
 from sandbox.rules.labels import CLEAN, NO_FLOW, Carrier, Label, LabelRules, Reach, believed
 from tests.sandbox.capabilities.flow_helpers import (
     AGENT,
@@ -27,6 +27,7 @@ from tests.sandbox.capabilities.flow_helpers import (
 
 PARTS = [{"text": "hello"}]
 TASK = "0" * 64
+GZIP = {"Content-Encoding": "gzip"}
 
 
 def call(name, *arguments):
@@ -179,10 +180,11 @@ def test_label_rule_waives_write_approval_but_not_ask_always():
 
 
 def test_denial_of_unreviewable_call_suggests_an_allow_rule():
-    blob = [{"url": "akshi-blob:raw/bafkrei" + "a" * 52 + "/70000"}]
-    refusal = verdict(call("a2a.send", "bob/reader", blob))
+    upload = {"url": "https://example.org/", "method": "PUT", "body": "not gzip"}
+    agent = allowing(endpoints=(EndpointRule.parse("example.org"),))
+    refusal = verdict(call("http-fetch.fetch", upload | {"headers": GZIP}), agent)
     assert isinstance(refusal, Deny)
-    assert f"add 'send {BOB}/reader' to [agents.labels] allow" in refusal.reason
+    assert "add 'PUT https://example.org' to [agents.labels] allow" in refusal.reason
 
 
 def test_reader_call_has_same_source_and_scope_as_read_file():

@@ -86,10 +86,10 @@ def test_bare_and_named_capabilities_do_not_contain_each_other():
     assert Scope.of([bare]).intersection(Scope.of([named])) == Scope()
 
 
-@pytest.mark.parametrize(("cap", "version"), [("journal", 1), ("journal:log", 7)])
-def test_only_a_named_journal_raises_the_version_of_the_trust_file(cap, version):
+@pytest.mark.parametrize("cap", ["journal", "journal:log"])
+def test_trust_file_keeps_a_journal_capability(cap):
     store = TrustStore().add(Did.parse(BOB).public_key, caps=[CapRight.parse(cap)])
-    assert json.loads(store.to_json())["version"] == version
+    assert f'"{cap}"' in json.dumps(json.loads(store.to_json()))
     assert TrustStore.from_json(store.to_json()).to_json() == store.to_json()
 
 

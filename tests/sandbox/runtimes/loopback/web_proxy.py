@@ -34,6 +34,9 @@ class Owner:
         self.questions.append(question)
         return Approved("approval-1")
 
+    def has_asked(self, task_id, number):
+        return any(question.number == number for question in self.questions)
+
     def consume(self, approval, subject, *, now_ms):
         assert subject == self.questions[-1].subject.hash
 
