@@ -35,7 +35,7 @@ class ChangeRequest(NamedTuple):
     initial: FieldValues = MappingProxyType({})
     derived: FieldValues = MappingProxyType({})
     is_repeat: bool = False
-    is_import: bool = False
+    import_mark: str = ""
     by: str | None = None
 
 
@@ -107,8 +107,8 @@ def plan_writes(
                 )
             if request.by is not None:  # it fits into the space that a patch leaves in its entry
                 patches = [patch.noting(BY, request.by) for patch in patches]
-            if request.is_import:
-                patches = [patch.noting(IMPORT, "1") for patch in patches]
+            if request.import_mark:
+                patches = [patch.noting(IMPORT, request.import_mark) for patch in patches]
             planned[record_id] = PlannedWrite(record_id, patches, record, row)
             sizes[record_id] = record.memory_bytes
             if sum(sizes.values()) > BATCH_BYTES_MAX:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from sync.records.merge import MergedRecord, PlacedPatch
-from sync.records.patch import IMPORT, NULL, FieldValue
+from sync.records.patch import IMPORT, NULL, OF_FILE, FieldValue
 from sync.records.register import FieldWrite
 
 EARLIER_BYTES_MAX: Final = 256 << 10  # per record, which is thousands of ordinary values
@@ -15,8 +15,14 @@ _VALUE_OVERHEAD_BYTES: Final = 32
 
 @dataclass(eq=False)
 class ImportHistory:
-    """Pass the patches of one record to `add`, in the order of their arrival."""
+    """Pass the patches of one record to `add`, in the order of their arrival.
 
+    A plain file, such as a weekly price list, may replace what an earlier one wrote. An export may
+    not, because most of its cells only repeat what it was given. What a person changed in an export
+    is an edit like any other, except to an export, which may be that same file again.
+    """
+
+    is_for_export: bool
     _imported: dict[str, FieldWrite] = field(default_factory=dict)
     _values: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
     _overflowed: set[str] = field(default_factory=set)
@@ -30,8 +36,9 @@ class ImportHistory:
     def add(self, placed: PlacedPatch) -> None:
         log, seq, patch = placed
         applied = set(patch.applied)
+        mark = next(iter(patch.seen.get(IMPORT, ())), "")
         for name, value in patch.values.items():
-            if IMPORT in patch.seen:
+            if mark == OF_FILE or (mark and self.is_for_export):
                 write = FieldWrite(patch.rank, log, seq, value)
                 self._imported[name] = max(write, self._imported.get(name, write))
             # An export has an empty cell for a file, and for a field that did not exist yet.
@@ -62,10 +69,11 @@ class ImportHistory:
         }
 
     def earlier(self, record: MergedRecord) -> dict[str, list[Any] | None]:
-        """Return the other values of each field whose value no import wrote. None is "too many"."""
+        """Return the other values of each field that the file must keep. None is "too many"."""
         earlier: dict[str, list[Any] | None] = {}
         for name, winner in record.winners().items():
-            if name in self._imported and self._imported[name].place == winner.place:
+            is_imported = name in self._imported and self._imported[name].place == winner.place
+            if is_imported and not self.is_for_export:
                 continue
             if name in self._overflowed:
                 earlier[name] = None

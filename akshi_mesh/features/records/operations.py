@@ -699,15 +699,18 @@ async def update_many(
     *,
     idempotency_key: str | None = None,
     is_import: bool = False,
+    is_export: bool = False,
 ) -> list[WriteInfo]:
     """Update up to 500 records in one transaction: either all are written, or none.
 
-    `is_import` marks the patches, so that a later import can tell them from edits.
+    `is_import` marks the patches, so that a later import can tell them from edits. With
+    `is_export`, the imported file is an edited export, so other files treat them as edits too.
     """
+    from sync.records.patch import OF_EXPORT, OF_FILE
+
     caller.check_journal_write(journal)
-    return await records.writer.update(
-        caller, journal, updates, idempotency_key, is_import=is_import
-    )
+    mark = (OF_EXPORT if is_export else OF_FILE) if is_import else ""
+    return await records.writer.update(caller, journal, updates, idempotency_key, import_mark=mark)
 
 
 @operations.changes(for_clients=True, timeout_s=PATIENT_S)

@@ -147,7 +147,7 @@ def _fill(
         with suppress(RecordRefused):  # it is from another journal, or its patches are not here
             shown = yield from index.shown(record_id, version)
             base = shown if shown.is_visible else None
-    history = ImportHistory()
+    history = ImportHistory(is_for_export=bool(version))
     for page in index.pages(record_id) if with_imports else ():
         for placed in page:
             history.add(placed)

@@ -66,7 +66,7 @@ class RecordWrites:
         updates: Sequence[RecordUpdate],
         key: str | None,
         *,
-        is_import: bool = False,
+        import_mark: str = "",
     ) -> list[WriteInfo]:
         if len(updates) > UPDATES_MAX:
             raise BadRequest(
@@ -76,8 +76,8 @@ class RecordWrites:
         files = PatchFiles(self.records, caller, journal)
         for update in updates:
             request = files.add(_request(update), update.get("files") or {})
-            if is_import:
-                request = request._replace(is_import=True)
+            if import_mark:
+                request = request._replace(import_mark=import_mark)
             if requests.setdefault(request.id, request) is not request:
                 raise BadRequest(f"the batch updates record {request.id!r} twice; combine them")
         writes = await self._write(caller, journal, list(requests.values()), key, files)

@@ -34,7 +34,9 @@ from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.operations import UPDATES_MAX, ImportObstacle, RecordUpdate
 from sync.records.patch import FieldValue
 
-_OVERWRITE_HINT: Final = "give the cell the record's value, or add --overwrite to write the cell"
+_OVERWRITE_HINT: Final = (
+    "export again, give the cell the record's value, or add --overwrite to write the cell"
+)
 HINTS: Final = {
     "deleted": "to leave deleted records alone, add --skip-deleted; --force restores them, and "
     "writes every cell of the file",
@@ -61,6 +63,7 @@ class ImportWriter:
     unchanged: int = 0
     _refusal: tuple[str, str, tuple[str, ...]] | None = None  # the first reason, ID and fields
     _has_adapted: bool = False  # then a repeat of the file may send other updates
+    _has_versions: bool = False
 
     def check(self) -> None:
         """Raise RecordConflict if the node would refuse any row."""
@@ -82,7 +85,12 @@ class ImportWriter:
             key = batch_key(self.options.idempotency_key, number)
             try:  # the rows are JSON already, so they do not pass through the client's codec
                 writes = self.node.call(
-                    operations.update_many, self.journal, batch, idempotency_key=key, is_import=True
+                    operations.update_many,
+                    self.journal,
+                    batch,
+                    idempotency_key=key,
+                    is_import=True,
+                    is_export=self._has_versions,
                 )
             except Error as error:
                 error.hint = HINTS.get(getattr(error, "reason", ""), error.hint)
@@ -106,6 +114,7 @@ class ImportWriter:
         with counting(activity, self.staging.update_count) as count:
             while chunk := list(islice(rows, UPDATES_MAX)):
                 versions = {row.id: row.version for row in chunk}
+                self._has_versions |= any(versions.values())
                 obstacles = stored_records(
                     self.node, self.journal, list(versions), versions, with_imports=True
                 )

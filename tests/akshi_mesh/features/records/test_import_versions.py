@@ -156,6 +156,26 @@ def test_row_with_an_unknown_version_reverts_nothing(load, records, exported, ve
     assert "line 3" in load(re.sub("v[0-9a-f]{32}", version, exported), code=2).err
 
 
+@pytest.mark.parametrize("version", ["v" + "0" * 32, ""])
+def test_edit_through_an_export_is_not_reverted_without_a_known_version(
+    load, records, exported, version
+):
+    load(exported.replace("Bob", "Rob"))
+    assert "line 3" in load(re.sub("v[0-9a-f]{32}", version, exported), code=2).err
+    assert column(records, "name") == ["Ann", "Rob"]
+
+
+def test_export_with_an_unknown_version_does_not_revert_an_import(load, records, exported):
+    load("id,name\n2,Rob\n")
+    assert "line 3" in load(re.sub("v[0-9a-f]{32}", "v" + "0" * 32, exported), code=2).err
+
+
+def test_edit_through_an_export_outlasts_the_next_import_of_a_list(load, records):
+    load("id,name\n1,Ann\n")
+    load(export(records)[0].replace("Ann", "Anna"))
+    assert "0 records written" in load("id,name\n1,Ann\n").out
+
+
 @pytest.mark.parametrize(
     ("first", "cell", "later"),
     [
