@@ -100,6 +100,8 @@ def test_request_describes_a_file_and_lets_the_approver_open_it(office, tmp_path
     node.must(*save)
     assert (tmp_path / "copy").read_bytes() == data
     assert node.type(*save).code != 0, "it overwrites no file"
+    for wrong in (save[:-2], (*save[:-1], ".")):
+        assert "--output" in node.type(*wrong).err
     path = f"/approvals/self/{request['id']}"
     page, file, missing = from_dashboard(node, path, f"{path}/files/1", f"{path}/files/2")
     assert f'href="{path}/files/1"' in page.text

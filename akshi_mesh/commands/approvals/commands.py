@@ -133,15 +133,15 @@ def show(
     """
     from akshi_mesh.features.deploy.operations import review
 
-    if destination is not None:
-        _save_file(session, session.call(operations.show, id), file or "1", destination)
+    info = session.call(operations.show, id)
+    if destination is not None or (file is not None and info.get("files")):
+        _save_file(session, info, file or "1", destination)
         return
     if file is not None:
         print_file(
             lambda at: session.call(review, id, file=file, offset=at), as_json=session.as_json
         )
         return
-    info = session.call(operations.show, id)
     code = None
     try:
         code = session.call(review, id) if operations.has_code(info) else None
@@ -153,14 +153,16 @@ def show(
         _print_approval(info, code)
 
 
-def _save_file(session: Session, info: ApprovalInfo, number: str, destination: Path) -> None:
+def _save_file(session: Session, info: ApprovalInfo, number: str, destination: Path | None) -> None:
     from identity.files import replacing
 
     files = {str(place): file for place, file in enumerate(info.get("files", ()), 1)}
     request_id = _qualified_id(info)
     if number not in files:
-        why = f"{info['id']} has no file {number}"
+        why = f"{info['id']} has no file number {number}"
         raise UsageError(why, hint=f"akshi-node approvals show {request_id}")
+    if destination is None or destination.is_dir():
+        raise UsageError("to save the file, add --output with the path of a new file")
 
     def read(offset: int) -> bytes:
         return session.call(operations.read_file, request_id, int(number), offset=offset)
