@@ -76,6 +76,12 @@ def test_sender_learns_of_the_denial_but_not_the_note(firms, name, words):
     assert "always" not in task
 
 
+def test_command_says_that_the_task_was_rejected(firms):
+    task = denied(firms, "decision-uncaught")
+    shown = firms[1].must("task", "get", task["id"]).out
+    assert ["outcome", "rejected"] in map(str.split, shown.splitlines())
+
+
 @pytest.mark.parametrize("name", TOLD)
 def test_agent_can_pass_the_note_on(firms, name):
     assert denied(firms, name)["text"].endswith(NOTE)

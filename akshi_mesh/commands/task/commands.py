@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import click
 
@@ -53,6 +53,8 @@ Data = Annotated[
     list[str] | None,
     Option(metavar="JSON", help="Send this JSON, with or without TEXT; - reads stdin. Repeatable."),
 ]
+# The outcomes that a task's state does not show.
+_OUTCOMES: Final = {"unknown": "unknown; find out before you send it again", "rejected": "rejected"}
 MessageId = Annotated[
     str | None,
     Option(
@@ -483,12 +485,14 @@ def get(
         output.print_json(result if save is None else {**result, "saved": saved})
         return
     why, _, trace = task["why"].partition("\n")
+    outcome = _OUTCOMES.get(task.get("outcome") or "")
     output.print_table(
         [
             ("id      ", task["id"]),
             ("text    ", task["title"] or "-"),
             ("agent   ", _agent_of(task, _names(session))),
             ("state   ", TaskState(task["state"]).word),
+            *([("outcome ", outcome)] if outcome else ()),
             ("delivery", task["delivery"] + (f": {why}" if why else "")),
             ("created ", human.when(task["created_ms"])),
             ("expires ", human.when(task["expires_ms"])),
