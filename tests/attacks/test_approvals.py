@@ -192,7 +192,7 @@ async def test_unused_approval_is_valid_once_after_a_restart(setup: ApprovalSetu
     await late.call(*APPEND)
     row = setup.row
     await late.killed()
-    setup.pass_ms(300_000)
+    setup.pass_ms(row.expires_ms - row.asked_ms)
     setup.restart()
     with pytest.raises(ApprovalClosed, match="expired"):
         setup.say(row)

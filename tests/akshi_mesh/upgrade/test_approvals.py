@@ -61,7 +61,8 @@ def test_corrupted_legacy_text_is_still_marked_private():
 def test_stored_approvals_get_their_fields(tmp_path):
     old = OldHome(tmp_path, "")
     row = approval(why=OLD_LEAK)
-    old.insert("approvals", row.id, b"task", 1, "reader", "mcp", "pending", 1, 9, 1, row.encode())
+    columns = (row.id, b"task", 1, "reader", "mcp", "pending", 1, 9, 1, row.encode(), "")
+    old.insert("approvals", *columns)
     old.insert("approvals_seen", b"peer", row.id, 1, 9, row.encode(), "", None, None, 0)
     old.start()
     for table in ("approvals", "approvals_seen"):

@@ -69,7 +69,8 @@ class RetriedTask:
         return [text for (text,) in rows]
 
     def _new_attempt(self, agent):
-        host = self.others.host_context(http=self, approvals=SimpleNamespace(ask=self.ask))
+        approvals = SimpleNamespace(ask=self.ask, has_asked=lambda _, call: call in self.questions)
+        host = self.others.host_context(http=self, approvals=approvals)
         host.ports = replace(
             host.ports,
             memory=CallLog(self.node.mesh, self.running),

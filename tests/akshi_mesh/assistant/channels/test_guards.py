@@ -148,7 +148,7 @@ async def test_received_message_is_on_disk_before_the_next_poll_can_confirm_it()
 )
 async def test_repeated_answer_reports_what_became_of_the_request(state, answer, outcome):
     async def show(_operation, _reference):
-        return {"state": state, "answer": answer}
+        return {"node": "node", "id": "1", "state": state, "answer": answer}
 
     approvals = ChatApprovals(SimpleNamespace(call=show), None, None)
     reply = await approvals._decide("node/1 00", "approve")

@@ -56,7 +56,7 @@ class Filer:
         async with aclosing(chunks_of(*chunks)) as stream:
             return await self.files.receive(owner, "notes", stream, size_bytes=size_bytes)
 
-    def sign(self, file, nonce=None, author=None):
+    def sign(self, file, nonce=b"", author=None):
         """Write an entry that describes `file`, and return its place."""
         engine = self.node.engine
         author = author or self.node.id

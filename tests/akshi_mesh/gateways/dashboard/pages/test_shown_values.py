@@ -5,6 +5,7 @@ import json
 import random
 import re
 from contextlib import asynccontextmanager
+from unittest.mock import ANY
 from urllib.parse import urlencode
 
 import pytest
@@ -158,7 +159,7 @@ async def test_search_by_id_exports_only_that_record():
     async with table_of([{"v": 1}, {"v": 2}]) as browser:
         page = await search(browser, "r001", column="")
         export = await press(browser, page, "Export the matches", format="jsonl")
-    assert json.loads(export.text) == {"id": "r001", "v": 2}
+    assert json.loads(export.text) == {"id": "r001", "v": 2, "_version": ANY}
 
 
 async def test_search_and_menus_reveal_no_secret():
