@@ -19,6 +19,7 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.upgrade import stored_labels
 from akshi_mesh.upgrade.agent_edit import AgentEdit
 from akshi_mesh.upgrade.config_file import save
+from akshi_mesh.upgrade.limits import mark_deployed
 from akshi_mesh.upgrade.old_agents import is_deployed
 from sandbox.agent_spec import AgentSpec
 from sync.storage.database import Database
@@ -39,7 +40,7 @@ def upgrade_labels(
     for spec in edit.check().agents:
         if is_deployed(records, spec.name):
             agent = AgentEdit(edit, spec.name)
-            agent.add({"deployed": True}, why="its labels and approval timeout stay the same")
+            mark_deployed(agent)
             lines += agent.lines
     agents = edit.check().agents
     labeled = [spec for spec in agents if _gains_labels(edit, spec)]

@@ -23,12 +23,17 @@ def old_wall_clock_s(agent: AgentEdit) -> int:
     return 300 if agent.is_native or agent.get("builtin") == "documents" else 30
 
 
+def mark_deployed(agent: AgentEdit) -> None:
+    agent.add({"deployed": True}, why="its labels and approval timeout stay the same")
+
+
 def keep_if_deployed(agent: AgentEdit, old: OldAgent) -> None:
     """Write a deployed agent's limits, or name the default limits that rise for another agent."""
     if not old.is_deployed:
         if raised := [key for key in _raised(agent) if not _is_written(agent, key)]:
             agent.say(f"now has the higher default for {' and '.join(raised)}")
         return
+    mark_deployed(agent)
     limits = dict(OLD_LIMITS)
     if agent.is_native:
         limits["memory_mb"] = _NATIVE_MEMORY_MB

@@ -18,6 +18,7 @@ from akshi_mesh.features.task.operations import BulkMessage, send, send_many, wa
 from akshi_mesh.node_services import NodeServices
 from akshi_mesh.transport.links import Links
 from bench.task_counts import COMMITS, STATEMENTS, counted, linked_nodes
+from identity.auto_ids import AUTO_MARK
 from sandbox.agents.worker_session import WorkerSession
 from sandbox.pacing.rate import LoopShare
 from sync.tasks import outbox
@@ -30,7 +31,7 @@ ROUNDS = 5  # other services' timers add statements to some rounds
 
 async def ask(a: NodeServices, b: NodeServices, message_id: str) -> None:
     """Run one task, as `akshi_mesh.client` does."""
-    passed = send.bind(f"{b.did}/echo", "hello", message_id=message_id, wait_s=600)
+    passed = send.bind(f"{b.did}/echo", "hello", message_id=message_id + AUTO_MARK, wait_s=600)
     assert (await send.run(a.task, OWNER, passed))["text"] == "hello"
 
 
@@ -81,7 +82,7 @@ async def test_task_uses_exact_number_of_statements_and_commits(
 
 async def run_batch(a: NodeServices, *, prefetch: bool) -> None:
     """Run 16 tasks on the pool `@gpu`, as `task map` does."""
-    names = (f"{trio.current_time()} {number}" for number in range(16))
+    names = (f"{trio.current_time()} {number}{AUTO_MARK}" for number in range(16))
     messages = [BulkMessage(message_id=name, parts=[{"text": "hello"}]) for name in names]
     passed = send_many.bind("@gpu/echo", messages, prefetch=prefetch)
     task_ids = [task["id"] for task in (await send_many.run(a.task, OWNER, passed))["tasks"]]

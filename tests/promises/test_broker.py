@@ -86,7 +86,7 @@ def test_broker_login_comes_from_secret_store_and_goes_only_to_that_broker() -> 
             world.wait_until(lambda: not states()[one.url]["why"], "login")
             assert "the broker requires credentials" in states()[other.url]["why"]
             line = alice.must("invite", "--direct").out
-            assert Invitation.parse(line).to_value().keys() == {1, 2, 3, 4, 5}  # as in releases
+            assert Invitation.parse(line).to_value().keys() == {1, 2, 3, 4, 5, 8}  # 8: its format
 
 
 @needs_broker

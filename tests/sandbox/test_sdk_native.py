@@ -38,7 +38,7 @@ def passes(*command: str, directory: Path, **more: str) -> None:
         capture_output=True,
         text=True,
         check=False,
-        timeout=120,
+        timeout=400,  # zig first builds its runtime libraries, beside the other tests
     )
     assert done.returncode == 0, done.stdout + done.stderr
 

@@ -27,7 +27,6 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.escaping import escaped
 from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo
-from akshi_mesh.features.records.version_cells import VERSION_COLUMN, version_cell
 from akshi_mesh.presentation.diagnostics import PROGRAM
 from akshi_mesh.presentation.human import plural
 from sandbox.errors import MalformedInput
@@ -44,6 +43,19 @@ _LIKE_THOUSANDS: Final = re.compile(r"-?[1-9][0-9]{0,2},[0-9]{3}")
 _MANY_DIGITS: Final = re.compile(r"[0-9]{19}")
 _LISTED_KEYS: Final = frozenset({"journal", "version", "conflicts", "value"})
 _encode: Final = json.JSONEncoder(ensure_ascii=False).encode
+VERSION_COLUMN: Final = "_version"
+_VERSION_CELL: Final = re.compile(r"v?([0-9a-f]{32})")  # `records list --json` has no letter
+
+
+def version_cell(version: str) -> str:
+    """Start a version with a letter, because a spreadsheet rounds hex that looks like a number."""
+    return f"v{version}"
+
+
+def version_in(cell: object) -> str:
+    """Return the version in a cell, or "". Other programs also have a column with this name."""
+    found = _VERSION_CELL.fullmatch(cell.strip().lower()) if isinstance(cell, str) else None
+    return found[1] if found else ""
 
 
 class ExportFormat(Enum):

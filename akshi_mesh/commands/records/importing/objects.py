@@ -17,8 +17,8 @@ from akshi_mesh.commands.records.importing.findings import ImportFindings, quote
 from akshi_mesh.commands.records.importing.options import ImportOptions
 from akshi_mesh.commands.records.importing.sources import JsonSource
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.records.export import VERSION_COLUMN, version_in
 from akshi_mesh.features.records.operations import RecordState
-from akshi_mesh.features.records.version_cells import VERSION_COLUMN, version_in
 
 _LISTED_KEYS: Final = frozenset({"journal", "version", "conflicts"})
 

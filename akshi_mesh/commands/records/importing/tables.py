@@ -28,8 +28,8 @@ from akshi_mesh.commands.records.importing.totals import (
 )
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.records.escaping import unescaped
+from akshi_mesh.features.records.export import VERSION_COLUMN, version_in
 from akshi_mesh.features.records.operations import RecordState
-from akshi_mesh.features.records.version_cells import VERSION_COLUMN, version_in
 from sync.records.patch import is_field_name
 
 _ID_HINT: Final = "name each column that identifies a record with its own --id"

@@ -150,6 +150,7 @@ def test_every_page_is_accessible_and_escapes_hostile_text(page: Page) -> None:
     others = {"/audit/export", "/tasks/{id}/file", "/approvals/{id}"}
     others |= {"/journals/{name}/record", "/journals/{name}/files/{place}"}  # in their own test
     others |= {"/approvals/{node}/{id}/prompt", "/approvals/{node}/{id}/code"}
+    others |= {"/approvals/{node}/{id}/files/{number}"}  # in test_approved_files.py
     assert len(seen) == len(routes - others - of_chats - in_stories)
 
 
