@@ -25,7 +25,6 @@ from akshi_mesh.client.parts import is_invalid_input, parts_of
 from akshi_mesh.client.requests import RequestSender, expecting_a_node
 from akshi_mesh.client.streams import EventStream
 from akshi_mesh.errors import Error, UsageError
-from identity.auto_ids import auto_id
 from identity.blobs import fits_inline, kind_of
 from sync.tasks.states import TaskState
 
@@ -161,6 +160,8 @@ class TaskSession:
         *,
         wait_s: float = BRIEF_WAIT_S,
     ) -> TaskInfo:
+        from identity.auto_ids import auto_id  # most commands send no task
+
         expires_s = options.get("expires_s")
         if expires_s is not None and not 0 < expires_s < math.inf:
             with before_sending(options):

@@ -260,13 +260,16 @@ class TaskContext:
             tracker.note_question(request.call, state.exit)
             objection = replace(objection, stores=tracker.lasting_stores)
         is_private = tracker.label.private if tracker else self.agent.reaches_private_data
+        line = summary(request)
         left_s = self.left_s()
         if isinstance(request.call, Decide):
+            # Programs that answer decisions tell them apart by this line.
+            line += f" a decision on the agent's unchecked text: {request.call.summary}"
             left_s -= self.agent.wall_clock_s  # the agent needs time to act on the answer
         return Question(
             subject=self.subject(request, state, verdict.target, shown),
             request=shown,
-            summary=summary(request),
+            summary=line,
             target=verdict.target,
             risk=verdict.risk,
             timeout_s=max(1, min(verdict.rule.timeout_s, int(left_s))),
