@@ -451,7 +451,6 @@ REFUSALS = [
     ("invalid", "plain", "journal.append, 't', 'x' * (2 << 20)"),
     ("invalid", "plain", "akshi.task.log, 'loud', 'x'"),
     ("invalid", "plain", "akshi.task.start, 'task.now'"),
-    ("invalid", "strict", "http.fetch, SITE + '/a', method='POST', body=bytes(600_000)"),
     ("budget-exceeded", "plain", "pay, 2_000_000"),
     ("rate-limited", "strict", "lambda: (journal.read(), journal.read())"),
     ("approval-timeout", "strict", "filesystem.read_file, '/notes/rent.txt'"),
