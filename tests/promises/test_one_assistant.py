@@ -114,11 +114,11 @@ def test_hand_written_assistant_has_the_labels_and_settings_of_an_added_one(node
     assert replace(config.agent(name), name="written", approval=written.approval) == written
 
 
-def test_adding_writes_only_grants_and_the_approval_timeout(node):
+def test_adding_writes_only_grants(node):
     tables = tomllib.loads(node.process.config.read_text())["agents"]
     table = next(table for table in tables if table["name"] == "script")
     grants = {"capabilities", "filesystem", "endpoints"}
-    assert table.keys() == {"name", "builtin", "approval", *grants}
+    assert table.keys() == {"name", "builtin", *grants}
 
 
 @pytest.mark.parametrize("name", GUARDED)
