@@ -522,8 +522,8 @@ def _stopped_agents(_database: Database) -> None:
     """
 
 
-def _release_0_13(database: Database) -> None:
-    """Format 38: the tables of release 0.13."""
+def _safe_defaults(database: Database) -> None:
+    """Format 38: the marks that keep a restored task from repeating a call, and labels."""
     _add_columns(database, "approvals", "stamp TEXT NOT NULL DEFAULT ''")
     # Any message ID that an earlier release stored may be one that a caller chose.
     _add_columns(database, "tasks_sent", "has_auto_id INTEGER NOT NULL DEFAULT 0")
@@ -532,6 +532,10 @@ def _release_0_13(database: Database) -> None:
         sql = "UPDATE consumers SET restored_ms = 1000 * (unixepoch() + 1) WHERE is_restored"
         database.execute(sql)
     mark_unlabeled_home(database)
+
+
+def _workflows(database: Database) -> None:
+    """Format 39: what a task needs to outlast trouble."""
 
 
 def mark_unlabeled_home(database: Database) -> None:
@@ -599,11 +603,12 @@ STEPS: Final[tuple[Callable[[Database], None], ...]] = (
     _record_queries,
     mark_old_home,
     _stopped_agents,
-    _release_0_13,
+    _safe_defaults,
+    _workflows,
 )
 FORMAT: Final = len(STEPS)
 OLD_HOME_FORMAT_MAX: Final = STEPS.index(mark_old_home)  # the format of release 0.11
-UNLABELED_HOME_FORMAT_MAX: Final = STEPS.index(_release_0_13)  # and of release 0.12
+UNLABELED_HOME_FORMAT_MAX: Final = STEPS.index(_safe_defaults)  # and of release 0.12
 # Later steps only add tables, rows and columns that only a node needs, so readers open this format
 # without migrating it. A node of the older release may still be running, and would reject a
 # migrated database.
