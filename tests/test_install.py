@@ -175,7 +175,7 @@ def check_coexistence(home, environment):
     "tool",
     [
         pytest.param("pipx", marks=pytest.mark.job("machines")),
-        "uv tool install",
+        pytest.param("uv tool install", marks=pytest.mark.job("extended")),
         pytest.param("uvx", marks=pytest.mark.job("extended")),
     ],
 )

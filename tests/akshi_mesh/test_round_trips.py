@@ -29,7 +29,7 @@ from tests.akshi_mesh.transport.link_pair import ONE, TWO, met
 from tests.akshi_mesh.transport.world import Line
 from tests.sync.engine_node import ALICE, BOB, NOW, Node
 
-pytestmark = pytest.mark.slow("long")
+pytestmark = pytest.mark.slow("extended")
 
 TRIP_S = 0.1
 

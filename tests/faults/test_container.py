@@ -25,7 +25,7 @@ CONTAINER = (
     *PATIENT,
 )
 pytestmark = [
-    pytest.mark.slow("processes"),
+    pytest.mark.slow("extended"),
     pytest.mark.skipif(
         shutil.which("unshare") is None or subprocess.call([*CONTAINER[:6], "true"]) != 0,
         reason="this host lets nobody make a container",

@@ -19,7 +19,7 @@ from tests.promises.world import children
 from tests.strategies import key_of
 from tests.testnet.pair import wait_until
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 LIMIT_S = 120
 SECRET = "sk-7f3a9c1e5b2d8f4a6c0e"

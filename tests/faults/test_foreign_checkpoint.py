@@ -11,7 +11,7 @@ from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.schedule import operations as schedules
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 COUNTER = """import akshi
 

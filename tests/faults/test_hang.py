@@ -19,7 +19,7 @@ from tests.faults import hanging_node
 from tests.testnet.pair import wait_until
 
 pytestmark = [
-    pytest.mark.slow("processes", first=True),
+    pytest.mark.slow("extended", first=True),
     pytest.mark.skipif(sys.platform != "linux", reason="the CPU timers are Linux only"),
 ]
 
@@ -57,7 +57,6 @@ def innermost_function(node):
 
 
 # In Python 3.15, `re.match` is an alias of `re.prefixmatch`.
-@pytest.mark.job("extended")
 @pytest.mark.parametrize(
     ("fault", "function"), [("spin", "spin"), ("backtrack", re.match.__name__)]
 )

@@ -16,7 +16,7 @@ from testnet.processes import COMMAND
 from tests.forks import Fork
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 PROGRAM = Path(sys.executable).with_name("akshi-node")
 LIMIT_S = 120.0
@@ -118,6 +118,7 @@ def test_init_refuses_world_readable_directory_before_writing(folder: Path) -> N
     assert everything(folder) == before
 
 
+@pytest.mark.job("processes")
 def test_init_creates_private_parent_directories(folder: Path) -> None:
     """This holds even with a umask of 0."""
     old = os.umask(0)

@@ -22,7 +22,7 @@ from tests.forks import Fork
 from tests.patient import PATIENT
 from tests.testnet.pair import wait_until
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 TIMEOUT_S = 60.0  # a generous upper bound
 STRANGERS = 5

@@ -10,7 +10,7 @@ from sync.storage import scrub
 from sync.storage.database import Database
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 PAGE_BYTES = 4_096
 
@@ -62,6 +62,7 @@ def test_stale_copies_go_if_a_command_has_migrated_the_database():
         assert upgrade_copy.exists()
 
 
+@pytest.mark.job("processes")
 def test_erasure_removes_the_stale_copies_that_sqlite_left_in_pages():
     with world.directory() as directory:
         node = world.node(directory, "ann")

@@ -10,7 +10,7 @@ from testnet.clock import ShiftedClock
 from tests.promises import world
 from tests.promises.world import wait_until
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 DAY_S = 86_400
 DAY_MS = DAY_S * 1_000
@@ -47,6 +47,7 @@ def board():
             yield board
 
 
+@pytest.mark.job("processes")
 def test_trust_and_token_keep_their_dates(board):
     board.node.must("trust", "add", board.base.did, "--until", "14d")
     board.node.must("client", "add", "app", "--allow", "a2a:*", "--until", "14d")

@@ -11,7 +11,7 @@ import pytest
 from akshi_mesh.authoring import build
 from akshi_mesh.authoring.build import ToolMissing
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 ROOT = Path(__file__).parents[2]
 SDK = ROOT / "sandbox" / "sdk"

@@ -18,7 +18,7 @@ from tests.akshi_mesh.gateways.served_models import route
 from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 
 class Parrot(BaseHTTPRequestHandler):

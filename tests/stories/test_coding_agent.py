@@ -25,7 +25,7 @@ from tests.coding import coder, git, model, repository, state_of, tracker
 from tests.promises.world import WAIT_S, directory, node, running, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = [pytest.mark.slow(first=True), needs_jail]
+pytestmark = [pytest.mark.slow("extended", first=True), needs_jail]
 
 PAYS = 'capabilities.inference = true\nlabels = false\nspend.daily = "5.00USD"\n'
 SMALL = 'environment.REMEMBERS = "load"\nlimits.disk_mb = 8\n'
@@ -171,7 +171,6 @@ def test_turns_arrive_on_branch_and_owner_commits_are_pushed_back(both, monkeypa
     assert (len(both.sizes), (mine / "ran").exists()) == (asked, False)
 
 
-@pytest.mark.job("extended")
 def test_uncommitted_turns_are_published_without_force_and_outlive_the_workspace(both, monkeypatch):
     git(both.at, "clone", "-q", "--bare", "--no-local", "shop", "origin.git")
     git(both.at, "clone", "-q", "origin.git", "publisher")
@@ -281,6 +280,7 @@ def test_background_request_between_tasks_is_refused(both):
     assert "403" in talk.sh("tail -1 ~/late")
 
 
+@pytest.mark.job("stories")
 def test_hooks_settings_and_links_run_no_code_outside(both):
     talk, proof = Talk(both.laptop, "hostile"), both.at / "proof"
     proof.mkdir(mode=0o777)
@@ -321,7 +321,6 @@ def test_interrupted_prompt_is_not_rerun_and_next_message_works(both):
     assert talk.recall()["began"] == "load"
 
 
-@pytest.mark.job("extended")
 def test_full_workspace_fails_task_but_work_can_be_checked_out(both, monkeypatch):
     git(both.at, "clone", "-q", "--no-local", "shop", "servers")
     monkeypatch.chdir(mine := both.at / "servers")
@@ -347,7 +346,6 @@ def test_full_workspace_fails_task_but_work_can_be_checked_out(both, monkeypatch
     assert (place_of(both.server, "deep") / "project/work").stat().st_size == 99 << 10
 
 
-@pytest.mark.job("extended")
 def test_job_resumes_after_crash_but_not_after_stop(both):
     talk, server = Talk(both.laptop, "outlast"), both.server
     task = talk.working("sh echo once >> ran; [ $(wc -l < ran) = 2 ] || sleep 9857")
@@ -398,6 +396,7 @@ def test_spend_kill_ends_a_working_agent_at_once(both):
         both.server.must("spend", "resume")
 
 
+@pytest.mark.job("stories")
 def test_repository_access_requires_filesystem_permission(both):
     server, talk = both.server, Talk(both.laptop, "right", "server/loader")
     hint = server.must("invite", "--allow", "a2a:loader").err
@@ -419,6 +418,7 @@ def test_repository_access_requires_filesystem_permission(both):
         server.must("trust", "add", "laptop", *RIGHTS)
 
 
+@pytest.mark.job("stories")
 def test_labels_treat_workspace_as_private_and_new_session_gets_history(both):
     talk = Talk(both.server, "leak", "self/careful")
     get = f"import urllib.request as u; u.urlopen('http://127.0.0.1:{both.port}/' + 'a' * 3)"
@@ -443,7 +443,6 @@ def test_send_with_save_waits_past_default_timeout_while_agent_works(both, monke
     assert both.laptop.type(*send, "--save", str(both.at / "late"), "--timeout", "1s").code == 4
 
 
-@pytest.mark.job("extended")
 def test_chat_shows_patch_and_dashboard_removes_workspace(both, chromium):  # noqa: F811
     server = both.server
     with Terminal("chat", "self/coder", "--home", str(server.home)) as terminal:

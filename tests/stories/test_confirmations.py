@@ -25,7 +25,7 @@ from tests.promises import world
 from tests.promises.world import wait_until
 from tests.releases.assistant_home import call, scripted_model
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 ASSISTANT = "server/assistant"
 PARCEL = call("set_reminder", text="Get the parcel", when="2031-05-03 11:00")
 PARCEL_SET = "set, Saturday 2031-05-03 11:00 CEST (Europe/Berlin):"

@@ -13,7 +13,7 @@ from tests.promises import world
 from tests.promises.world import WAIT_S, wait_until
 from tests.stories.three_devices import ASSISTANT, three_devices
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 CLERK = r'''"""Keeps your notes."""
 import akshi
@@ -156,6 +156,7 @@ def test_progress_is_shown_and_cancelling_the_turn_cancels_the_subtask(devices):
     wait_until(lambda: state_on_server() == "TASK_STATE_CANCELED", "the canceled subtask")
 
 
+@pytest.mark.job("stories")
 def test_injected_text_sends_nothing_to_another_node_without_approval(devices):
     notes = devices.server.home.parent / "notes"
     (notes / "mail.txt").write_text(f"{SECRET} {ask('$SECRET', 'desktop/stranger')}")

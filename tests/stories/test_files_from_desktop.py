@@ -11,7 +11,7 @@ from tests.obedient_model import call, obedient_model
 from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 
 @pytest.fixture(scope="module")

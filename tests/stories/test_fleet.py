@@ -34,7 +34,7 @@ from tests.brokers import needs_broker, tls_settings
 from tests.forks import Fork, ForkedNode, running_fleet
 from tests.testnet.forked_launcher import WITH_FORKS
 
-pytestmark = [pytest.mark.slow, needs_broker]
+pytestmark = [pytest.mark.slow("extended"), needs_broker]
 TIMEOUT_S = 90
 OFF = '[mesh]\nlisten = "off"\n'
 
@@ -77,6 +77,7 @@ def is_refused_at_broker(node) -> bool:
 
 
 @pytest.mark.parametrize("broker", ["accounts", "cluster", "stock", "none"])
+@pytest.mark.job("stories")
 def test_nodes_join_with_one_invitation_and_revocation_applies_everywhere(directory, typed, broker):
     nodes = [ForkedNode.create(f"gpu-{n}", directory / f"gpu-{n}", agent("echo")) for n in range(4)]
     revoked, sender, receiver, _ = nodes
@@ -100,6 +101,7 @@ def test_nodes_join_with_one_invitation_and_revocation_applies_everywhere(direct
         ]
 
 
+@pytest.mark.job("stories")
 def test_shared_journal_does_not_keep_revoked_member_trusted(directory, typed):
     with running_fleet(
         directory, {"ann": [], "bob": []}, config=agent("echo"), node_class=ForkedNode
@@ -190,6 +192,7 @@ def _let_membership_end(home: Home, registrar: Home) -> None:
         trust.members.join(ended.raw)
 
 
+@pytest.mark.job("stories")
 def test_revocations_survive_broker_data_loss_and_registrar_restore(directory, typed, monkeypatch):
     write_private(directory / "phrase", b"a long passphrase")
     monkeypatch.setenv(FILE_VARIABLE, str(directory / "phrase"))
@@ -270,7 +273,6 @@ def test_doctor_reports_publish_denied_by_broker(directory, typed, monkeypatch):
             assert "on the registrar: akshi-node doctor" in said
 
 
-@pytest.mark.job("extended")
 @pytest.mark.parametrize("options", [["--fleet"], ["--fleet", "--broker"]])
 def test_testnet_up_makes_a_fleet_whose_suggestions_work(directory, capsys, options):
     command = [sys.executable, "-c", WITH_FORKS, "testnet", "up", "2", *options]

@@ -8,7 +8,7 @@ from tests.forks import ForkedNode, running_fleet
 from tests.memberships import fresh_key
 from tests.promises import world
 
-pytestmark = [pytest.mark.slow, needs_broker]
+pytestmark = [pytest.mark.slow("extended"), needs_broker]
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from tests.closed_web import RESULTS, needs_searx
 from tests.stories import lease_question
 from tests.testnet.namespaces import in_namespaces
 
-pytestmark = [pytest.mark.slow, needs_searx]
+pytestmark = [pytest.mark.slow("extended"), needs_searx]
 
 
 def test_lease_needs_one_approval_and_weather_briefing_and_watcher_none():

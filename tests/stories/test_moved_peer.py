@@ -8,7 +8,7 @@ from tests.akshi_mesh.features.devices.world import add_device
 from tests.promises import world
 from tests.stories.notes_journal import append, wait_same
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 
 def invite(server, node):

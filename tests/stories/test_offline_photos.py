@@ -16,7 +16,7 @@ from tests.forks import running_fleet
 from tests.promises import world
 from tests.promises.world import Node, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 WEEK_S = 7 * 86_400
 SLOW = LinkShape(kbit_per_s=256, round_trip_s=0.1)

@@ -34,7 +34,11 @@ from tests.record_cases import CASES, TYPED
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.stories.both_tiers import Tier, out_of, wait_question
 
-pytestmark = [pytest.mark.slow, needs_jail, pytest.mark.filterwarnings("ignore:journal '")]
+pytestmark = [
+    pytest.mark.slow("extended"),
+    needs_jail,
+    pytest.mark.filterwarnings("ignore:journal '"),
+]
 
 SECRET = "q7Zk2VxN9-fLp4RtB8wYc-3HjM6sDg1AeU5"
 SOURCE = """
@@ -356,6 +360,7 @@ def test_erasure_of_an_addition_cancels_the_tasks_that_read_its_total(tier, jour
     assert out_of(other) == {"n": 7}
 
 
+@pytest.mark.job("stories")
 def test_agent_neither_finds_nor_adds_a_secret_nor_queries_other_journals(tier, journal):
     tier.client.records(journal).update("a", {"key": SECRET})
     options = ("--endpoint", "a.example", "--agent", "plain2", "--key", "file")

@@ -13,7 +13,7 @@ from tests.promises import world
 from tests.promises.world import wait_until
 from tests.releases.assistant_home import call
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 
 @pytest.fixture(scope="module")

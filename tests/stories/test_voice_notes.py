@@ -13,7 +13,7 @@ from tests.obedient_model import call, obedient_model
 from tests.promises import world
 from tests.transcription_server import recording, transcription_server
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 
 @pytest.fixture(scope="module")
@@ -60,6 +60,7 @@ def test_reminder_is_set_and_canceled_without_approval(home, phone):
 
 
 @pytest.mark.parametrize("is_later_turn", [False, True])
+@pytest.mark.job("stories")
 def test_fact_needs_an_approval_that_a_voice_note_cannot_give(
     home, phone, monkeypatch, is_later_turn
 ):

@@ -26,7 +26,7 @@ from tests.cli.runner import run
 from tests.howto.model import SAYS, model
 from tests.testnet.forked_launcher import WITH_FORKS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 AGENT = """
 import akshi

@@ -21,7 +21,7 @@ from tests.forks import ForkedNode
 from tests.patient import PATIENT
 from tests.testnet.pair import wait_until
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 GONE_S = 60.0
 PARENT = """

@@ -12,7 +12,7 @@ from testnet.processes import NodeProcess
 from tests.forks import ForkedNode
 from tests.testnet.pair import wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 CONFIG = """\
 [discovery]

@@ -12,7 +12,7 @@ from testnet.world.faults import Plan
 from testnet.world.oracle import PromiseBroken
 from testnet.world.world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 SEED = 2  # one in which a consumer's progress is committed after a crash
 

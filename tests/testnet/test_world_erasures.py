@@ -11,7 +11,7 @@ from testnet.world.faults import Plan
 from testnet.world.oracle import PromiseBroken
 from testnet.world.world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 SEEDS = range(4, 64, 6)  # their plan has crashes, restores and wrong clocks
 

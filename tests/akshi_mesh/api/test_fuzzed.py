@@ -27,7 +27,7 @@ from akshi_mesh.feature import each
 from tests.promises import world
 from tests.promises.world import Node
 
-pytestmark = pytest.mark.slow(first=True)
+pytestmark = pytest.mark.slow("extended", first=True)
 
 EXAMPLES: Final = 4
 # These operations work, but the last two would connect to a broker outside this test.

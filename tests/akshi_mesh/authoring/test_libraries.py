@@ -26,7 +26,7 @@ from sandbox.runtimes.python import source
 from sandbox.runtimes.python.source import LIBRARIES, read_source
 from tests.akshi_mesh.features.agents.wheels import PURE, write_wheel
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 NATIVE = "cp314-cp314-manylinux2014_x86_64"
 QUICK = "try:\n    from _quick import two\nexcept ImportError:\n    two = 2\n"
@@ -201,6 +201,7 @@ def test_url_dependency_of_wheel_is_not_built(agent: Path) -> None:
 @pytest.mark.parametrize(
     "act", ["open(path, 'w')", "os.remove(path)", "os.chmod(path, 0)", "os.rename(path, 'here')"]
 )
+@pytest.mark.job("stories")
 def test_pip_cannot_modify_files_outside_install_directory(
     act: str, agent: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -33,7 +33,7 @@ from tests.akshi_mesh.features.agents.project_files import write
 from tests.package_indexes import PASSWORD, QUOTED_PASSWORD, serving_index, use_indexes
 from tests.promises import world
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 CODE = "import corp\ndef answer(task): return corp.ORIGIN\n"
 PROJECT = "[project]\nname = 'p'\nversion = '1'\ndependencies = ['corp']\n"
@@ -111,6 +111,7 @@ def hashes(lock):
 @pytest.mark.parametrize(
     ("installer", "kind"), [(in_tier_2, "script"), (in_tier_1, "poetry"), (as_program, "uv")]
 )
+@pytest.mark.job("stories")
 def test_library_comes_only_from_the_index_that_it_names(project, public, capsys, installer, kind):
     assert origin(installer(project(kind))) == "private"
     assert not public.was_asked_for("corp")
@@ -160,6 +161,7 @@ def test_source_can_name_a_folder_of_wheels(project, public, private, monkeypatc
     assert origin(in_tier_2(agent)) == "private"
 
 
+@pytest.mark.job("stories")
 def test_index_in_pips_file_is_accepted_and_its_password_stays_private(
     project, public, private, tmp_path, monkeypatch
 ):
@@ -174,6 +176,7 @@ def test_index_in_pips_file_is_accepted_and_its_password_stays_private(
 @pytest.mark.parametrize(
     ("installer", "direct"), [(in_tier_2, "corp"), (in_tier_2, "wrapper"), (in_tier_1, "wrapper")]
 )
+@pytest.mark.job("stories")
 def test_index_that_only_the_project_names_gets_no_request(
     project, public, private, monkeypatch, installer, direct
 ):
@@ -244,6 +247,7 @@ def old_locks(agent, version, digest):
 
 
 @pytest.mark.parametrize(("installer", "version"), [(in_tier_2, "1.0"), (in_tier_1, "99.0")])
+@pytest.mark.job("stories")
 def test_old_lock_with_a_namesake_is_refused(project, public, installer, version):
     agent = project("uv")
     old_locks(agent, version, public.publish("corp", version))
@@ -333,6 +337,7 @@ def received(private):
     return Lock((LockedLibrary("corp", "1.0", "", (private.corp,)),))
 
 
+@pytest.mark.job("stories")
 def test_receiver_skips_a_namesake_with_the_same_version(received, public, private, tmp_path):
     private.lists_hashes = False
     public.publish("corp", tag=f"py3{sys.version_info.minor}-none-any")  # pip prefers this tag

@@ -24,7 +24,7 @@ from tests import cached_compilers, forks
 from tests.promises import world
 from tests.testnet.pair import wait_until
 
-pytestmark = pytest.mark.slow(first=True)
+pytestmark = pytest.mark.slow("extended", first=True)
 
 ROOT = Path(__file__).parents[3]
 AKSHI = (sys.executable, "-I", "-m", "akshi_mesh")

@@ -26,7 +26,7 @@ from akshi_mesh.errors import CommandFailed, UsageError
 from sandbox.runtimes.native.loopback.certificates import Authority
 from tests.environments import agent_needing, publish, use_wheels
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 WINDOWS = "py3-none-win_amd64"
 PASSWORD = "opensesame"
@@ -215,6 +215,7 @@ def test_wrong_hash_installs_nothing(wheels, folder):
     assert not list(folder.parent.iterdir())
 
 
+@pytest.mark.job("stories")
 def test_wheel_cannot_write_outside_the_environment(wheels, tmp_path, folder):
     points = f"[console_scripts]\n{tmp_path}/escaped = plain:main\n"
     wheel = publish(wheels, "plain", files={"plain-1.0.dist-info/entry_points.txt": points})
@@ -288,6 +289,7 @@ def index(wheels, tmp_path, monkeypatch):
         server.shutdown()
 
 
+@pytest.mark.job("stories")
 def test_private_index_gets_credentials_that_no_command_line_has(index, wheels, tmp_path, folder):
     files = [publish(wheels, "plain"), publish(wheels, "plain", tag=WINDOWS)]
     with mock.patch("subprocess.Popen", wraps=subprocess.Popen) as started:

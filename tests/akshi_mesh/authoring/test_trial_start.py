@@ -11,7 +11,7 @@ from akshi_mesh.program.main import main
 from tests.akshi_mesh.features.agents.project_files import write
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 SERVER = """\
 from http.server import BaseHTTPRequestHandler, HTTPServer

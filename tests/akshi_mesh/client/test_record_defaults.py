@@ -13,7 +13,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.client.records import AsyncRecords
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 SEEDS = 30
 FAMILIES = ("model", "pydantic dataclass", "dataclass")

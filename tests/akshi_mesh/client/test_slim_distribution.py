@@ -18,7 +18,7 @@ from tests.akshi_mesh.gateways.partner_agents import PLAIN
 from tests.installs import ROOT
 from tests.promises import world
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 HERE = Path(__file__).parent
 PROJECT = ROOT / "akshi_mesh/client"
@@ -95,7 +95,6 @@ def test_client_survives_a_fork(python, env, scenario, tmp_path):
     run(python, "-I", HERE / "forking_program.py", scenario, *node, cwd=tmp_path)
 
 
-@pytest.mark.job("extended")
 def test_examples_pass_on_the_mock_host_and_have_types(python, tmp_path):
     examples = ("field_stations", "two_companies")
     for example in examples:

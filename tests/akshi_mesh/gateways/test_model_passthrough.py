@@ -17,7 +17,7 @@ from tests.attacks.jail_helpers import SYSTEM_PYTHON
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 KEY = "sk-test-7Qf3Lm9Zx2Vb8Nc4Kd6Hs1Jw5Tg0Ry"
 PRICES = ('price_in = "1.00USD"', 'price_out = "10.00USD"', 'api_key = "${MODEL_KEY}"')
@@ -206,6 +206,7 @@ def test_lowered_max_tokens_is_reported_in_header(passing, clients, model, limit
     )
 
 
+@pytest.mark.job("processes")
 def test_small_budget_lowers_max_tokens_and_is_enforced(passing):
     _, claude = passing.clients("poor", "0.02USD/day")
     claude.messages.create(model="claude", max_tokens=32_000, messages=SKY)
@@ -276,6 +277,7 @@ def test_a_translated_conversation_uses_the_cache_of_claude(passing, clients):
     assert marked == [False, False, True, False, True]
 
 
+@pytest.mark.job("processes")
 def test_secret_is_blocked_in_every_field_and_header(passing):
     chat, claude = passing.clients("sly")
     count = len(passing.providers.bodies)

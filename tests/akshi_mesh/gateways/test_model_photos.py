@@ -21,7 +21,7 @@ from tests.attacks.jail_helpers import SYSTEM_PYTHON
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 KEY = "sk-proj-Zq8Xv2LmT4rB7nYc1KdW9hGs5JfA3uEp6oRi0VxNbMt"
 PHOTO = random.Random(1).randbytes(5 << 20)
@@ -187,6 +187,7 @@ def test_photos_reach_the_model_in_each_protocol(served: Served) -> None:
     assert [line["event"] for line in audit if line["function"]] == ["allowed", "done"] * 3
 
 
+@pytest.mark.job("processes")
 def test_photo_does_not_bypass_secret_scan_or_text_limit(served: Served) -> None:
     hidden = base64.b64encode(PHOTO + KEY.encode()).decode()
     with served.client("sly") as client:

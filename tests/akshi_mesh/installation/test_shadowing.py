@@ -10,7 +10,7 @@ import pytest
 
 from testnet.processes import NodeProcess
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 ECHO = '[[agents]]\nname = "echo"\nsource = "echo.py"\n'
 ASK = """

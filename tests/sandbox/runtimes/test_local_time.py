@@ -42,7 +42,7 @@ def answer(task):
 """
 
 
-@pytest.mark.slow("processes")
+@pytest.mark.slow("extended")
 async def test_guest_has_the_local_time_of_its_node(python, monkeypatch):
     worker = await python.worker(AGENT)
     for zone in ("Asia/Tokyo", "Europe/Berlin", "UTC"):

@@ -50,7 +50,7 @@ async def said(nursery, folder, code: str, text: str, fetcher: Fetcher, *rules: 
     return json.loads(done.parts_json)[0]["text"]
 
 
-@pytest.mark.slow
+@pytest.mark.slow("extended")
 @needs_wider_jail
 @nodejs.needs_nodejs
 async def test_pip_uv_and_npm_install_over_https(nursery, folder, tmp_path, monkeypatch) -> None:
@@ -119,6 +119,7 @@ except (http.client.IncompleteRead, ConnectionError):
     assert text == f"{1 << 20} 200\nbroken"
 
 
+@pytest.mark.job("stories")
 async def test_index_access_is_read_only_and_redacts_secrets(nursery, folder) -> None:
     code = f"""{FETCH}
 got = fetch(url + "/simple/a", headers={{"X-Notes": "of the agent"}})

@@ -30,7 +30,7 @@ from tests.sandbox.runtimes.native_world import (  # noqa: F401
 )
 from tests.sandbox.runtimes.runner_world import start_runner
 
-pytestmark = [needs_jail, pytest.mark.slow("processes")]
+pytestmark = [needs_jail, pytest.mark.slow("extended")]
 
 MORE_SCRATCH = "raise scratch_mb in [agents.limits]"
 

@@ -17,7 +17,7 @@ from sandbox.worker.guest import WasmEngine
 from tests import cached_compilers
 from tests.sandbox.worker.in_process import Node, answer
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 ROOT = Path(__file__).parents[3]
 HOWTO = ROOT / "docs" / "howto" / "other-languages.md"

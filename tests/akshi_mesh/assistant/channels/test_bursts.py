@@ -13,7 +13,7 @@ from tests.akshi_mesh.assistant.channels.world import CLERK, CONFIG, pair
 from tests.promises import world
 from tests.releases.assistant_home import call
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from tests.akshi_mesh.assistant.channels.world import CLERK, CONFIG, add_channel
 from tests.akshi_mesh.features.devices.world import add_device
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ from tests.akshi_mesh.assistant.chat.world import Terminal, two_nodes, wait_list
 from tests.promises import world
 from tests.promises.world import wait_until
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 CTRL_C, CTRL_D, UP, ALT_ENTER = "\x03", "\x04", "\x1b[A", "\x1b\r"
 
@@ -219,6 +219,7 @@ def test_pending_agent_question_is_answered_by_next_run(ann):
     assert (replied.code, replied.out) == (0, "sunny in Bodo\n")
 
 
+@pytest.mark.job("processes")
 def test_piped_input_cannot_approve_request(ann):
     with ThreadPoolExecutor(1) as pool:
         pool.submit(allow_elsewhere, ann)

@@ -18,7 +18,7 @@ from tests.akshi_mesh.assistant.chat.editor import editing
 from tests.akshi_mesh.assistant.chat.world import two_nodes
 from tests.promises.world import wait_until
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 
 @pytest.fixture(scope="module")

@@ -18,7 +18,7 @@ from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.akshi_mesh.features.inference.local_servers import TOOLS, serving
 from tests.promises import world
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 
 def script(task, results):

@@ -18,7 +18,7 @@ from tests.akshi_mesh.features.devices.world import add_device
 from tests.promises import world
 from tests.releases.assistant_home import call, scripted_model
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 YEAR = time.gmtime().tm_year + 2
 PRICES = 'price_in = "1000.00USD"\nprice_out = "1000.00USD"\n'
@@ -221,6 +221,7 @@ def test_memory_that_is_not_shared_has_only_the_facts_of_the_asking_device(group
 
 
 @pytest.mark.parametrize("device", ["server", "laptop"])
+@pytest.mark.job("processes")
 def test_untrusted_chat_changes_nothing_and_sees_only_what_the_agent_knows(group, device):
     node = getattr(group, device)
     say(group.server, call("remember", fact="Ann has a cat."))

@@ -20,7 +20,7 @@ from akshi_mesh.program.hook_providers import home_hooks
 from tests.promises import world
 from tests.promises.world import Node
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 CLERK = """\
 import akshi
@@ -163,7 +163,6 @@ def test_proxy_agent_makes_host_calls_only_for_its_owner(node: Node, tmp_path: P
     assert dev(node, caller, order)[0]["text"] == '["ok", "false"]'
 
 
-@pytest.mark.job("extended")
 def test_dev_fails_task_when_import_loops_forever(node: Node, tmp_path: Path) -> None:
     endless = tmp_path / "endless.py"
     endless.write_text("while True:\n    pass\n")

@@ -27,7 +27,7 @@ from identity.keys import SigningKey
 from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 SOURCE = '''"""Says its number."""
 import time, akshi, helper
@@ -80,6 +80,7 @@ def section(node, name):
     return next((agent for agent in agents if agent["name"] == name), None)
 
 
+@pytest.mark.job("processes")
 def test_pack_is_reproducible_and_excludes_data_and_secrets(nodes, tmp_path):
     ann, _ = nodes
     folder = project(ann, "tidy", f"filesystem:{tmp_path}", "http_fetch:example.org")
@@ -141,6 +142,7 @@ def test_package_add_update_and_rollback_grant_nothing_implicitly(nodes):
     assert bob.must("agents", "show", "clerk", "--json").objects[0]["version"] == "1"
 
 
+@pytest.mark.job("processes")
 def test_terminal_prompts_for_each_permission_that_package_requests(nodes):
     ann, bob = nodes
     project(ann, "polite", "journal", "http_fetch:a.example", "http_fetch:b.example")

@@ -16,7 +16,7 @@ from tests import strict_providers as strict
 from tests.akshi_mesh.features.inference.cli import KEY, add, answers_for_official_clients
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 PRICES = ("--price-in", "1.00USD", "--price-out", "2.00USD")
 ASKER = """import akshi

@@ -18,7 +18,7 @@ from akshi_mesh.tables import TABLES
 from sync.storage.database import CACHE_KIB, Database, Row
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 ROWS = CACHE_KIB  # of 3 kB each; half of them exceed the page cache, so VACUUM spills pages
 # The kernel ends the process with SIGXFSZ when a file reaches the limit.

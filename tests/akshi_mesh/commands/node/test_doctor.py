@@ -32,7 +32,7 @@ from tests.machines import (
     with_settings,
 )
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 UBUNTU = {"proc/sys/kernel/apparmor_restrict_unprivileged_userns": "1"}
 FILTER = {"proc/self/status": "Name:\tpython\nSeccomp:\t2"}

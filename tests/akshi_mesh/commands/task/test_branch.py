@@ -21,7 +21,7 @@ from sandbox.runtimes.native.in_jail.acp import akshi_git
 from sandbox.runtimes.native.in_jail.acp.akshi_git import BUNDLE_REF, GitFailed, pack_in
 from tests.coding import ALONE, git, in_jail, repository, state_of
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 akshi_branch = in_jail("akshi_branch")
 COMMIT = "git add -A 2>/dev/null && git commit -qm"

@@ -22,7 +22,7 @@ from tests import coding
 from tests.akshi_mesh.features.agents.terminal import terminal
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 AGENT = """#!/usr/bin/python3
 import json, sys, urllib.request
@@ -97,6 +97,7 @@ def test_toolchains_are_exposed_only_with_consent(node, at, flags):
         assert not agent.keys() & {"read", "environment"}
 
 
+@pytest.mark.job("processes")
 def test_noninteractive_add_grants_no_index_without_flag(node):
     assert "add it with --indexes" in node.must(*adding("./agent dies", "--no-trial")).err
     assert agents_of(node)[0]["capabilities"] == {"inference": True}

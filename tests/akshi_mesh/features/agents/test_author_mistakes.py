@@ -8,7 +8,7 @@ import pytest
 from akshi_mesh.features.agents import operations
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 ANSWER = "\ndef answer(task): return 'ok'\n"
 

@@ -4,7 +4,7 @@ import pytest
 
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 SOURCE = """\
 import csv, io

@@ -11,7 +11,7 @@ from tests.akshi_mesh.features.agents.http_client_agent import write_client
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 LARGEST = 32 << 20
 EPISODE = b"<item><title>Episode</title><description>%s</description></item>" % (b"word " * 188)

@@ -23,7 +23,7 @@ from tests.cli.runner import run
 from tests.environments import pip_variables, publish, use_wheels
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 ECHO = "def answer(task):\n    return task.text\n"
 SELF_TEST = "if __name__ == '__main__':\n    print(answer(None))\n"

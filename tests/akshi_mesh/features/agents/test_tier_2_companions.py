@@ -11,7 +11,7 @@ from tests.attacks.jail_helpers import IS_ROOT
 from tests.environments import publish, real_wheels, use_wheels
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 # The real library is in tests/libraries. This one has its module, argument and variables.
 HUB = {

@@ -23,7 +23,7 @@ from tests.akshi_mesh.features.deploy.packing import AUTHOR, BROKEN, WORKS, pack
 from tests.environments import agent_needing, publish, use_wheels
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 HELPER = "WORD = 'native'"
 

@@ -67,7 +67,7 @@ def test_full_part_alone_is_used_with_a_warning_if_nothing_is_better(directory, 
     assert "lacks its latest changes" in capsys.readouterr().err
 
 
-@pytest.mark.slow("processes")
+@pytest.mark.slow("extended")
 @pytest.mark.usefixtures("forked_packer")
 def test_restore_names_the_newer_copy_of_a_linked_device_which_keeps_it(directory):
     server, laptop, pi = (world.node(directory, name) for name in ("server", "laptop", "pi"))
@@ -156,6 +156,7 @@ def test_dialog_pauses_a_task_that_was_sent_before_the_restore(directory):
 
 
 @pytest.mark.slow("processes")
+@pytest.mark.job("processes")
 async def test_peer_outside_the_group_is_not_told_about_copies(directory):
     holder = world.node(directory, "holder")
     trust = ("trust", "add", str(Did(THIEF.public_key)), "--name", "friend", "--allow", "a2a:*")

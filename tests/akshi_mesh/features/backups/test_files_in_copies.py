@@ -17,7 +17,7 @@ from tests.akshi_mesh.features.backups.sealed_parts import flip_bit
 from tests.akshi_mesh.features.files.stores import attach, chunks_of, paths_with, source_of
 from tests.promises import world
 
-pytestmark = [pytest.mark.slow("processes"), pytest.mark.usefixtures("forked_packer")]
+pytestmark = [pytest.mark.slow("extended"), pytest.mark.usefixtures("forked_packer")]
 
 
 def sealed_files(folder):

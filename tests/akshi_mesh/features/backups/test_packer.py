@@ -30,7 +30,7 @@ from tests.akshi_mesh.features.backups.lost_machine import LostMachine, write
 from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY, make_part
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 MIB = 1 << 20
 # Updates all rows in one transaction for each line of input.
@@ -313,6 +313,7 @@ def test_any_inventory_file_is_read_or_ignored(tmp_path):
 
 
 @pytest.mark.parametrize("number", [None, signal.SIGTERM, signal.SIGKILL])
+@pytest.mark.job("processes")
 async def test_interrupted_packer_leaves_no_vault_key_on_the_disk(machine, monkeypatch, number):
     monkeypatch.setattr(making, "_PACKER", (sys.executable, "-c", STUCK_PACKER))
     write(machine.old.security / "secrets.box", "vault")

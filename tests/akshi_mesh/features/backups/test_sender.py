@@ -21,7 +21,7 @@ from testnet.processes import NodeProcess
 from tests.akshi_mesh.features.backups.copying import copying, write
 from tests.akshi_mesh.features.backups.sealed_parts import DEVICE, RECOVERY, flip_bit
 
-pytestmark = [pytest.mark.slow("processes"), pytest.mark.usefixtures("forked_packer")]
+pytestmark = [pytest.mark.slow("extended"), pytest.mark.usefixtures("forked_packer")]
 
 POLL_S = 0.02
 

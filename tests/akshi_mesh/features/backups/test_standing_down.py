@@ -33,7 +33,7 @@ from tests.promises import world
 from tests.promises.raw_peer import RawPeer, fresh_key
 from tests.promises.world import Node, wait_until
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 TAKE_OVER = "akshi-node backup --take-over"
 
@@ -243,6 +243,7 @@ def test_conflict_stops_neither_machine_until_one_takes_over(group):
     assert not laptop.peer(winner.did)["why"]
 
 
+@pytest.mark.job("processes")
 def test_records_that_are_forged_foreign_or_older_change_nothing(group):
     recovery = recovery_key(group.code)
     older = sign_generation(group.server, recovery, ())
@@ -271,6 +272,7 @@ def test_records_that_are_forged_foreign_or_older_change_nothing(group):
     assert Generations.load(new.process.home).own == before.own
 
 
+@pytest.mark.job("processes")
 def test_machine_that_claims_a_forged_generation_gets_no_link(group):
     laptop, new = informed_laptop(group)
     impostor = group.machine("server", "impostor")

@@ -24,7 +24,7 @@ from tests.promises.journal_erasing import new_secret, wait_purged
 from tests.promises.world import wait_until
 from tests.releases.nodes import python_of
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 FAULTS = world.ROOT / "tests" / "faults"
 MONITOR = """import akshi
@@ -112,6 +112,7 @@ def start_without_the_agents_database(node):
     (node.home / "unreadable").unlink()
 
 
+@pytest.mark.job("processes")
 def test_kill_at_each_step_neither_repeats_nor_loses_an_entry():
     # "before _end" is between the commits to the agent's database and to node.db.
     steps = ("after begin", "after page", "before commit", "before _end", "before finish")
@@ -249,6 +250,7 @@ def test_paid_retries_are_written_even_if_there_are_none(base):
     assert "paid_retries = 7" in (base.home / "runtime.toml").read_text()
 
 
+@pytest.mark.job("processes")
 def test_add_refuses_a_missing_grant_and_a_second_consumer(base):
     add_consumer(base, "picky")
     for options, expected in {
@@ -373,6 +375,7 @@ def request_for(node, text):
     return found()[0]
 
 
+@pytest.mark.job("processes")
 def test_erasure_withdraws_and_purges_the_request_and_the_batch_runs_again(base):
     secret = new_secret()
     with posting_consumer(base, "poster") as bodies:
@@ -405,6 +408,7 @@ def test_erasure_after_an_outside_change_stops_the_consumer(base):
     wait_purged(base, secret)
 
 
+@pytest.mark.job("processes")
 def test_removing_the_journal_purges_a_denied_request_and_its_retry(base):
     secret = new_secret()
     with posting_consumer(base, "denied") as bodies:

@@ -15,7 +15,7 @@ from tests.akshi_mesh.features.files.linked_nodes import (
     until,
 )
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 
 def trim(member):

@@ -17,7 +17,7 @@ from sync.journal.tables.handled import EntryRange
 from sync.keep import Keep
 from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, nodes, only_here, photo, until
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 SCAN_ONCE = cache(scan)
 

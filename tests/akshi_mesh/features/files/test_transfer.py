@@ -29,7 +29,7 @@ from tests.akshi_mesh.features.files.linked_nodes import (
     until,
 )
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 SCAN_ONCE = cache(scan)
 NIGHT = pytest.mark.job("night")
@@ -221,6 +221,7 @@ async def test_read_overtakes_a_long_transfer_whose_progress_is_shown(tmp_path):
     "ending",
     ["sender", "trust", *(pytest.param(name, marks=NIGHT) for name in ("receiver", "setting"))],
 )
+@pytest.mark.job("processes")
 async def test_transfer_stops_when_it_is_no_longer_permitted(tmp_path, ending):
     async with nodes(tmp_path, ann="", bob="") as (ann, bob):
         place = await ann.attach(LARGE)

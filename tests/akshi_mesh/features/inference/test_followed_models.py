@@ -14,7 +14,7 @@ from tests.akshi_mesh.gateways.served_models import Served
 from tests.obedient_model import obedient_model
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 FIVE = ["one", "two", "three", "four", "five"]
 
 

@@ -18,7 +18,7 @@ from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 from tests.sandbox.stored_conversation import Killed, StoredConversation
 from tests.strict_histories import MODELS, THOUGHT, serving_history_providers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 TURNS = 8
 ATTACHMENTS = (
     {"raw": "bGVhc2U=", "filename": "lease.txt", "mediaType": "text/plain"},

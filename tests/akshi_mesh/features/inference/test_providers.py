@@ -32,7 +32,7 @@ from tests.akshi_mesh.http.world import NoSecrets, OneSecret, answer, saying, se
 from tests.promises.world import children, proc_status, wait_until
 from tests.sandbox.sdk_guest import guest as guest  # noqa: PLC0414 - a fixture
 
-pytestmark = pytest.mark.slow(first=True)
+pytestmark = pytest.mark.slow("extended", first=True)
 
 ALL = [
     ("openai", "gpt-4.1"),
@@ -339,6 +339,7 @@ def test_truncated_stream_fails_as_unknown(models):
     assert caught.value.code is FaultCode.UNKNOWN
 
 
+@pytest.mark.job("stories")
 def test_side_process_gets_no_key_even_if_the_provider_echoes_it(models, monkeypatch):
     sent, frame = [], side_process.frame
     monkeypatch.setattr(

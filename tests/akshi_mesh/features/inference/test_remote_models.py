@@ -20,7 +20,7 @@ from tests.akshi_mesh.features.inference.shared_models import (
 from tests.akshi_mesh.gateways.served_models import Served
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 
 @pytest.fixture(scope="module")
@@ -139,6 +139,7 @@ def test_fifty_concurrent_requests_stay_within_ten_cents(mesh):
     assert total_micro(mesh.server) - spent_micro == 50_000
 
 
+@pytest.mark.job("processes")
 def test_withdrawing_the_permission_ends_a_running_answer(mesh):
     stream = start_answer(mesh)
     mesh.server.must("trust", "remove", "laptop", "--right", "inference:paid")

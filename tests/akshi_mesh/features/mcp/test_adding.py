@@ -28,7 +28,7 @@ from tests.nodejs import needs_nodejs
 from tests.promises import world
 
 pytestmark = [
-    pytest.mark.slow("processes"),
+    pytest.mark.slow("extended"),
     pytest.mark.skipif(probe().level is None, reason="no jail for programs"),
 ]
 PROGRAM = (sys.executable, str(SERVER))
@@ -102,6 +102,7 @@ def test_what_a_server_prints_is_erased_with_a_task_and_is_not_in_the_nodes_log(
         node.must("mcp", "remove", "clerk/noisy")
 
 
+@pytest.mark.job("processes")
 def test_secret_that_a_server_prints_is_redacted_in_the_agents_log(node, monkeypatch):
     """The second line is shortened in the middle of the secret."""
     monkeypatch.setenv("A_TOKEN", TOKEN)

@@ -19,7 +19,7 @@ from tests.akshi_mesh.features.mcp.http_server import EVENTS, served
 from tests.akshi_mesh.features.mcp.world import World
 
 pytestmark = [
-    pytest.mark.slow("long"),
+    pytest.mark.slow("extended"),
     pytest.mark.filterwarnings("ignore::mcp.shared.exceptions.MCPDeprecationWarning"),
 ]
 NO_SESSION = {"jsonrpc": "2.0", "id": None, "error": {"code": -32000, "message": "Sitzung fehlt"}}

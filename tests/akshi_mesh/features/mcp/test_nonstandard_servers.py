@@ -15,7 +15,7 @@ from sandbox.agent_spec import McpServerSpec
 from sandbox.runtimes.native.program import probe
 from tests.akshi_mesh.features.mcp.world import World
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 SERVER = Path(__file__).with_name("odd_server.py")
 FOUND = probe()

@@ -5,7 +5,7 @@ import pytest
 from tests.akshi_mesh.features.records import generated_tables as tables
 from tests.akshi_mesh.features.records import importer
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 node = importer.node
 records = importer.records
 load = importer.load

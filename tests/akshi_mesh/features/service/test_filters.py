@@ -14,7 +14,7 @@ from tests.akshi_mesh.features.node.doctor_report import NATIVE, doctor
 from tests.akshi_mesh.features.service.reader_agent import READER
 from tests.machines import command, failing, filtered
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 ROOT = Path(__file__).parents[4]
 # The system calls that systemd denies for each directive. See systemd.exec(5) and

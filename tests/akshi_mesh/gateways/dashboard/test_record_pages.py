@@ -19,7 +19,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (  # noqa: F401 - fixtur
 )
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 # ruff: noqa: F811 - fixtures of another file
 
@@ -72,7 +72,6 @@ def test_conflict_is_resolved_from_home(page):
     look(page, "kept")
 
 
-@pytest.mark.job("extended")
 def test_search_pages_both_ways_and_an_erasure_names_its_record(page):
     page.goto(f"{home_of(page)}/journals/{LONG}")
     page.get_by_label("Column").select_option("qty")

@@ -21,7 +21,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (  # noqa: F401 - fixtur
 )
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 # ruff: noqa: F811 - fixtures of another file
 
@@ -87,7 +87,6 @@ def test_customer_is_found_from_home_and_exported(page, size):
     picture(page, "record")
 
 
-@pytest.mark.job("extended")
 def test_home_and_sorted_table_are_accessible(page):
     expect(page.get_by_text("20,000 records")).to_be_visible()
     assert list(find_problems(page)) == []

@@ -28,7 +28,7 @@ from tests.promises.world import HOSTILE, agent, wait_until
 
 # ruff: noqa: F811 - imported fixtures
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 
 class Orders(BaseHTTPRequestHandler):
@@ -145,6 +145,7 @@ def test_reloaded_invitation_is_not_created_again(page, call):
     assert len(call(invite.list_)) == 1
 
 
+@pytest.mark.job("processes")
 def test_second_click_does_not_approve_the_next_request(page, call, shop):
     first = queue_deletion(call, shop, "/orders/1")
     second = queue_deletion(call, shop, "/orders/2", headers={"accept": "x" * 1_000})

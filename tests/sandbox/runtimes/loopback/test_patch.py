@@ -11,7 +11,7 @@ from sandbox.runtimes.native.copied_files import copy_files
 from sandbox.runtimes.native.in_jail.acp.akshi_git import BASE, UNCOMMITTED
 from tests.coding import ALONE, git, in_jail, repository
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 akshi_patch = in_jail("akshi_patch")
 NoPatch, make_patch = akshi_patch.NoPatch, akshi_patch.make_patch

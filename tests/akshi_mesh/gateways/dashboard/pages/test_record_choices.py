@@ -18,7 +18,7 @@ from tests.akshi_mesh.gateways.dashboard.pages.browsing import (
     words,
 )
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 HOME = f"/journals/{JOURNAL}"
 RECORD = f"{HOME}/record?id=17"

@@ -18,7 +18,7 @@ from tests.akshi_mesh.gateways.dashboard.pages.browsing import (
     words,
 )
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 TABLE = f"/journals/{JOURNAL}?show=records"
 EXPORT = f"/journals/{JOURNAL}/export"
