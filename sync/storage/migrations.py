@@ -536,6 +536,8 @@ def _safe_defaults(database: Database) -> None:
 
 def _workflows(database: Database) -> None:
     """Format 39: what a task needs to outlast trouble."""
+    for table in ("tasks_sent", "tasks_received"):
+        _add_columns(database, table, "stage TEXT NOT NULL DEFAULT ''")
 
 
 def mark_unlabeled_home(database: Database) -> None:

@@ -57,7 +57,8 @@ SCHEMA = (
         client TEXT,
         pool BLOB,
         is_owners INTEGER NOT NULL DEFAULT 0,
-        has_auto_id INTEGER NOT NULL DEFAULT 0
+        has_auto_id INTEGER NOT NULL DEFAULT 0,
+        stage TEXT NOT NULL DEFAULT ''
     ) STRICT
     """,
     "CREATE INDEX IF NOT EXISTS tasks_sent_of_owner ON tasks_sent (is_owners) WHERE is_owners = 1",
@@ -101,7 +102,8 @@ SCHEMA = (
         result TEXT,
         outbox INTEGER,
         boot TEXT NOT NULL DEFAULT '',
-        kept_until_ms INTEGER NOT NULL DEFAULT 0
+        kept_until_ms INTEGER NOT NULL DEFAULT 0,
+        stage TEXT NOT NULL DEFAULT ''
     ) STRICT
     """,
     """
