@@ -65,6 +65,7 @@ from akshi._http import http
 from akshi._inference import inference
 from akshi._journal import Journal, journal
 from akshi._mcp import mcp
+from akshi._sleep import sleep, sleep_async
 from akshi._spend import spend
 from akshi._task import task
 
@@ -136,6 +137,8 @@ __all__ = [
     "journal",
     "mcp",
     "records",
+    "sleep",
+    "sleep_async",
     "spend",
     "step",
     "step_async",

@@ -10,7 +10,7 @@ from akshi_values import Ended, Fault, Message, Parts, joined
 from wit_world.imports import a2a as _a2a
 
 from akshi._files import _loaded, _parts, _written
-from akshi._host import _TIMEOUT_MS_MAX, _async, _timeout_ms, runtime
+from akshi._host import _TIMEOUT_MS_MAX, _async, _checked_ms, _timeout_ms, runtime
 
 
 class a2a:
@@ -49,8 +49,9 @@ class a2a:
         from akshi_schema import convert
 
         shape = convert.shape_of(Any if returns is None else returns)
+        timeout_ms = _TIMEOUT_MS_MAX if timeout is None else _timeout_ms(timeout)
         task_id = a2a.send(target, [{"data": convert.to_json(data)}])
-        ended = a2a.wait([task_id], _TIMEOUT_MS_MAX if timeout is None else _timeout_ms(timeout))
+        ended = a2a.wait([task_id], timeout_ms)
         if ended is None:
             a2a.cancel(task_id)
             raise TimeoutError(f"{target} did not answer in time")
@@ -89,7 +90,7 @@ class a2a:
     @staticmethod
     def wait(ids: Sequence[str], timeout_ms: int) -> Ended | None:
         """Wait until one of the tasks finishes or asks a question. Return None on timeout."""
-        task = json.loads(runtime.call(_a2a.wait, json.dumps(list(ids)), timeout_ms))
+        task = json.loads(runtime.call(_a2a.wait, json.dumps(list(ids)), _checked_ms(timeout_ms)))
         if task is None:
             return None
         status = task["status"]

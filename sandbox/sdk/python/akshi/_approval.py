@@ -6,10 +6,11 @@ import math
 from akshi_values import Approval, Fault, NotApproved
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._host import _async, _named, _plain, _refuse_in_step, runtime
+from akshi._host import _async, _named, _plain, _refuse_in_step, _timeout_ms, runtime
 
 _DECIDE = "http://task.akshi.internal/decide"
 _TIMEOUT_S_MAX = 30 * 24 * 3_600
+_SHOWN_BYTES_MAX = 16_384  # the node's limit
 
 
 def approval(summary: str, *, data: object = None, timeout: float | None = None) -> Approval:
@@ -31,11 +32,12 @@ def approval(summary: str, *, data: object = None, timeout: float | None = None)
     _refuse_in_step("akshi.approval")
     if not isinstance(summary, str):
         raise TypeError(f"the summary must be a string, but got {_named(summary)}")
-    if timeout is not None and not timeout > 0:
+    if timeout is not None and not (_timeout_ms(timeout) or timeout > 0):
         raise ValueError(f"the timeout must be a positive number of seconds, but got {timeout}")
     timeout_s = math.ceil(min(timeout or _TIMEOUT_S_MAX, _TIMEOUT_S_MAX))
     details = None if data is None else _plain(data)
     body = json.dumps([summary, details, timeout_s], ensure_ascii=False, allow_nan=False)
+    _require_sendable(body)
     request = {"url": _DECIDE, "method": "POST", "body": body}
     try:
         answer = json.loads(runtime.call(_http_fetch.fetch, json.dumps(request)))
@@ -49,3 +51,14 @@ def approval(summary: str, *, data: object = None, timeout: float | None = None)
 
 
 approval_async = _async(approval)
+
+
+def _require_sendable(body: str) -> None:
+    """Refuse a body that the node could not even recognize as a decision."""
+    if len(body) > _SHOWN_BYTES_MAX:
+        raise Fault("invalid", f"a decision can show at most {_SHOWN_BYTES_MAX} bytes")
+    try:
+        body.encode()
+    except UnicodeEncodeError as error:
+        why = f"the summary or data of the decision has the lone surrogate {body[error.start]!r}"
+        raise Fault("invalid", why) from None

@@ -2,6 +2,7 @@
 
 import base64
 import functools
+import math
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
@@ -107,8 +108,22 @@ def _fault(refusal: Err) -> Fault:
     return Fault(fault.code.name.lower().replace("_", "-"), fault.why)
 
 
-def _timeout_ms(timeout_s: float) -> int:
+def _timeout_ms(timeout_s: float, what: str = "the timeout") -> int:
+    """Convert an agent's seconds for a host call. Raises TypeError or ValueError about `what`."""
+    if not hasattr(timeout_s, "__float__"):
+        raise TypeError(f"{what} must be a number of seconds, but got {_named(timeout_s)}")
+    if math.isnan(timeout_s):
+        raise ValueError(f"{what} must be a number of seconds, but got {timeout_s}")
     return round(min(max(timeout_s, 0) * 1_000, _TIMEOUT_MS_MAX))
+
+
+def _checked_ms(milliseconds: int) -> int:
+    """Return `milliseconds` if a host call can take it. In WebAssembly, anything else traps."""
+    if not (isinstance(milliseconds, int) and 0 <= milliseconds <= _TIMEOUT_MS_MAX):
+        raise TypeError(
+            f"expected milliseconds as an unsigned 32-bit int, but got {_named(milliseconds)}"
+        )
+    return milliseconds
 
 
 def _base64(data: bytes) -> str:

@@ -8,7 +8,7 @@ from wit_world.imports import http_fetch as _http_fetch
 from wit_world.imports import task as _task
 
 from akshi._files import _loaded, _parts, _written
-from akshi._host import _async, _refuse_in_step, _timeout_ms, runtime
+from akshi._host import _async, _checked_ms, _refuse_in_step, _timeout_ms, runtime
 from akshi._http import _JOURNALS
 
 _WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
@@ -58,8 +58,8 @@ class task:
 
     @staticmethod
     def wait(milliseconds: int) -> None:
-        """Sleep. Sleeps shorter than five seconds count against the task's time limit."""
-        runtime.call(_task.wait, milliseconds)
+        """Like `akshi.sleep`, but in milliseconds."""
+        runtime.call(_task.wait, _checked_ms(milliseconds))
 
     @staticmethod
     def get() -> Json:
@@ -149,7 +149,7 @@ class task:
     @staticmethod
     def next(timeout_ms: int) -> int | None:
         """Wait for a call from `start` to finish. Return its number, or None on timeout."""
-        number = runtime.call(_task.next, timeout_ms)
+        number = runtime.call(_task.next, _checked_ms(timeout_ms))
         return int(number) if number else None
 
     @staticmethod
