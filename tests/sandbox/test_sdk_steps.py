@@ -40,10 +40,6 @@ def give(value):
     return value
 
 
-def wrong_type() -> int:
-    return "seven"
-
-
 def unsupported_type() -> asyncio.Lock:
     ran.append(1)
 
@@ -106,9 +102,9 @@ def test_mock_host_finds_a_step_whose_arguments_differ_after_a_decision(akshi):
     assert failed.value.code == "nondeterministic"
 
 
-def test_result_is_rebuilt_from_json_on_the_first_run_too(akshi):
+def test_result_keeps_its_types(akshi):
     assert akshi.step(read_stock, "tea") == Stock(7, Decimal("3.50"))
-    assert akshi.step(give, (1, Decimal("2.5"))) == [1, "2.5"]
+    assert akshi.step(give, (1, Decimal("2.5"))) == (1, Decimal("2.5"))
 
 
 def test_async_form_takes_both_kinds_of_function(akshi):
@@ -136,10 +132,9 @@ def test_step_with_an_unsupported_argument_or_return_type_does_not_run(akshi):
     assert not ran
 
 
-@pytest.mark.parametrize("function", [wrong_type, not_data])
-def test_result_that_cannot_be_stored_fails_the_step(akshi, function):
+def test_result_that_cannot_be_stored_fails_the_step(akshi):
     with pytest.raises(akshi.StepFailed, match="the step ran"):
-        akshi.step(function)
+        akshi.step(not_data)
 
 
 @pytest.mark.parametrize(

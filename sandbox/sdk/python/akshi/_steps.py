@@ -11,15 +11,16 @@ import typing
 from annotationlib import Format, get_annotations
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, nullcontext
-from functools import cache
-from types import FunctionType, SimpleNamespace
+from types import CoroutineType, SimpleNamespace
 from typing import Any, overload
 
-from akshi_schema.convert import RESULT, Shape, shape_of
 from akshi_values import BadInput, Fault, GiveUp, Json, Rejected, StepFailed
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._host import SdkState, _base64, _is_in_step, _plain, runtime
+from akshi._host import SdkState, _base64, _is_in_step, runtime
+from akshi._step_classes import check_return_type
+from akshi._step_identity import defined_as, identity_of, name_of
+from akshi._step_values import rebuilt, rebuilt_error, stored, stored_error
 from akshi._task import task
 
 _ORIGIN = "http://task.akshi.internal/"
@@ -29,59 +30,74 @@ _BUSY_PAUSE_S = 0.05  # while the audit log's rate limit refuses the end of a st
 _KEPT_ERRORS = (Rejected, BadInput, GiveUp)  # subclasses first
 
 
-def step[ResultT](function: Callable[..., ResultT], *arguments: object) -> ResultT:
-    """Call `function(*arguments)` once for this task. If the task runs again, return that result.
+def step[**Parameters, ResultT](
+    function: Callable[Parameters, ResultT],
+    /,
+    *arguments: Parameters.args,
+    **keywords: Parameters.kwargs,
+) -> ResultT:
+    """Call `function` once for this task. If the task runs again, return the same result.
 
     Put a task's SQL into steps, so that the task survives a restart and can wait for a person.
     `function` must be defined at the top level of a module, and its arguments must be data,
     because together they identify the step. A step inside a step is a plain call.
 
-    The result is stored as JSON of at most 512 KiB, and rebuilt from the function's return
-    annotation, also on the first run. An exception is stored too.
+    The result is stored, and may take 512 KiB. You get a copy with the same types, also on the
+    first run. It may contain standard value types, enums, dataclasses and pydantic models. Other
+    mappings become dicts, and NumPy values become plain ones. An exception is stored too.
 
     Raises:
         StepFailed: The function raised an exception, or its result could not be stored. `Rejected`,
-            `BadInput`, `GiveUp` and `Fault` are raised as themselves.
+            `BadInput`, `GiveUp`, `Fault` and their subclasses are raised as themselves.
         Fault: The step left a transaction open ("invalid"), or lost its connection ("unknown").
         TypeError: The function, an argument or the return type is not supported. Nothing has run.
     """
     if inspect.iscoroutinefunction(function):
-        raise TypeError(f"{_name_of(function)} is async; use `await akshi.step_async(...)`")
+        raise TypeError(f"{name_of(function)} is async; use `await akshi.step_async(...)`")
     if runtime.is_in_step():
-        return function(*arguments)
-    this = _Step(function, arguments)
+        return function(*arguments, **keywords)
+    this = _Step(function, arguments, keywords)
     this.begin()
     if not this.outcome:
         with this.running():
-            this.returned(function(*arguments))
+            this.returned(function(*arguments, **keywords))
         this.end()
     return typing.cast(ResultT, this.result())
 
 
 @overload
-async def step_async[ResultT](
-    function: Callable[..., Coroutine[Any, Any, ResultT]], *arguments: object
+async def step_async[**Parameters, ResultT](
+    function: Callable[Parameters, Coroutine[Any, Any, ResultT]],
+    /,
+    *arguments: Parameters.args,
+    **keywords: Parameters.kwargs,
 ) -> ResultT: ...
 @overload
-async def step_async[ResultT](function: Callable[..., ResultT], *arguments: object) -> ResultT: ...
-async def step_async(function: Callable[..., Any], *arguments: object) -> Any:
+async def step_async[**Parameters, ResultT](
+    function: Callable[Parameters, ResultT],
+    /,
+    *arguments: Parameters.args,
+    **keywords: Parameters.kwargs,
+) -> ResultT: ...
+async def step_async(function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
     """Like `step`. It awaits an `async def`, and runs any other function in a thread.
 
     A step that is cancelled has no outcome. If it had sent SQL, the task's outcome is unknown.
     """
 
     async def run() -> Any:
-        if inspect.iscoroutinefunction(function):
-            return await function(*arguments)
-        if sys.platform == "wasi":
-            return function(*arguments)
-        import asyncio
+        if inspect.iscoroutinefunction(function) or sys.platform == "wasi":
+            value = function(*arguments, **keywords)
+        else:
+            import asyncio
 
-        return await asyncio.to_thread(function, *arguments)
+            value = await asyncio.to_thread(function, *arguments, **keywords)
+        # A decorator can hide an `async def`.
+        return await value if isinstance(value, CoroutineType) else value
 
     if runtime.is_in_step():
         return await run()
-    this = _Step(function, arguments)
+    this = _Step(function, arguments, keywords)
     await runtime.awaited(this.begin)
     if not this.outcome:
         with this.running():
@@ -93,22 +109,19 @@ async def step_async(function: Callable[..., Any], *arguments: object) -> Any:
 class _Step:
     """One call of `step`. A first run and a replay both get their result from `outcome`."""
 
-    def __init__(self, function: Callable[..., Any], arguments: tuple[object, ...]) -> None:
+    def __init__(
+        self, function: Callable[..., Any], arguments: tuple[object, ...], keywords: Json
+    ) -> None:
         self.outcome: Json = {}
-        self._name = _name_of(function)
-        if not isinstance(function, FunctionType) or "<" in function.__qualname__:
-            # Two such functions can have one name, so a replay could swap their results.
-            raise TypeError(
-                f"{self._name} cannot be a step: define a function at the top level of a module, "
-                "and pass its values as arguments"
-            )
+        definition = defined_as(function)
+        self._function = function
+        self._name = definition.__name__
+        identity = identity_of(definition, arguments, keywords)
         try:
-            given = json.dumps(_plain(list(arguments)), sort_keys=True)
-        except (TypeError, ValueError) as error:
-            why = f"the arguments of the step {self._name} must be data, because they identify it"
-            raise TypeError(f"{why}: {error}") from None
-        self._shape = _result_shape(function)
-        identity = f"{function.__module__}.{function.__qualname__} {given}"
+            if function is definition:  # a decorator may return something else
+                check_return_type(function)
+        except TypeError as error:
+            raise TypeError(f"the step {self._name} must return data: {error}") from None
         digest = hashlib.sha256(identity.encode()).hexdigest()
         count = next(runtime.state().step_counts.setdefault(digest, itertools.count()))
         label = "".join(letter for letter in self._name if letter.isalnum() or letter == "_")
@@ -144,9 +157,7 @@ class _Step:
 
     def returned(self, value: object) -> None:
         try:
-            plain = _plain(value)
-            self.outcome = json.loads(self._encoded({"value": plain}))
-            self._rebuilt()
+            self.outcome = json.loads(self._encoded({"result": stored(value)}))
         except Exception as error:
             why = f"the step ran, but its result could not be stored: {error}"
             raise ValueError(why) from error
@@ -162,6 +173,8 @@ class _Step:
             self.outcome["raised"] = kept.__name__
         else:
             self.outcome["failed"] = type(error).__name__
+        if isinstance(error, GiveUp | Fault) and (whole := stored_error(error)):
+            self.outcome["error"] = whole
 
     def _encoded(self, outcome: Json) -> str:
         if self._state is not None:
@@ -208,8 +221,10 @@ class _Step:
         for file in outcome.get("attached", ()):
             task.attach(file)
         runtime.state().suspect_replies.update(map(bytes.fromhex, outcome.get("suspects", ())))
-        if "value" in outcome:
+        if "result" in outcome or "value" in outcome:
             return self._rebuilt()
+        if "error" in outcome:
+            raise self._rebuilt() from self._cause
         if "fault" in outcome:
             raise Fault(outcome["fault"], outcome["text"]) from self._cause
         for kind in _KEPT_ERRORS:
@@ -218,27 +233,30 @@ class _Step:
         raise StepFailed(self._name, outcome["failed"], outcome["text"]) from self._cause
 
     def _rebuilt(self) -> Any:
-        value = self.outcome["value"]
-        return value if self._shape is None else self._shape.read(value, RESULT)
+        outcome = self.outcome
+        try:
+            if "value" in outcome:
+                return _from_annotation(self._function, outcome["value"])
+            if "error" in outcome:
+                return rebuilt_error(outcome["error"])
+            return rebuilt(outcome["result"])
+        except TypeError as error:
+            # This is not a `StepFailed`, whose handler would take a finished step for a failed one.
+            why = f"the stored outcome of the step {self._name} does not fit the agent's code"
+            raise TypeError(f"{why}: {error}") from None
 
 
-def _name_of(function: object) -> str:
-    return str(getattr(function, "__name__", type(function).__name__))
+def _from_annotation(function: Callable[..., Any], value: Any) -> Any:
+    """Rebuild a result that release 0.12 stored as plain JSON, without its types."""
+    from akshi_schema.convert import from_json
 
-
-@cache
-def _result_shape(function: FunctionType) -> Shape | None:
-    """Return the shape of the function's return annotation, if it has one. Raises TypeError."""
     # The types of the parameters do not matter, and may only be known to a type checker.
     annotations = get_annotations(function, format=Format.FORWARDREF)
     if "return" not in annotations:
-        return None
+        return value
     returned = SimpleNamespace(__annotations__={"return": annotations["return"]})
     names = inspect.unwrap(function).__globals__
-    try:
-        return shape_of(typing.get_type_hints(returned, names, include_extras=True)["return"])
-    except (NameError, TypeError) as error:
-        raise TypeError(f"the step {function.__name__} must return data: {error}") from None
+    return from_json(typing.get_type_hints(returned, names, include_extras=True)["return"], value)
 
 
 def _call(path: str, body: str) -> Any:

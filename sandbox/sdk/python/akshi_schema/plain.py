@@ -165,13 +165,13 @@ def _object_to_json(value: Any) -> Any:
         return plain
     numpy = sys.modules.get("numpy")
     if numpy and isinstance(value, numpy.generic | numpy.ndarray):
-        return to_json(_from_numpy(value))
+        return to_json(from_numpy(value))
     name = value if isinstance(value, float | Decimal) else f"a {type(value).__name__} object"
     remedy = _REMEDIES.get(type(value).__name__, "")
     raise TypeError(f"{name} cannot be converted to JSON{remedy}")
 
 
-def _from_numpy(value: Any) -> Any:
+def from_numpy(value: Any) -> Any:
     """Return a NumPy scalar or array as Python values, or raise TypeError if it would change."""
     dtype = value.dtype
     if value.ndim and (dtype.names or dtype.kind == "M"):
