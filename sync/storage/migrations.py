@@ -538,6 +538,7 @@ def _workflows(database: Database) -> None:
     """Format 39: what a task needs to outlast trouble."""
     for table in ("tasks_sent", "tasks_received"):
         _add_columns(database, table, "stage TEXT NOT NULL DEFAULT ''")
+        _add_columns(database, table, "extends_to_ms INTEGER NOT NULL DEFAULT 0")
 
 
 def mark_unlabeled_home(database: Database) -> None:

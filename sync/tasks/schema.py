@@ -58,7 +58,8 @@ SCHEMA = (
         pool BLOB,
         is_owners INTEGER NOT NULL DEFAULT 0,
         has_auto_id INTEGER NOT NULL DEFAULT 0,
-        stage TEXT NOT NULL DEFAULT ''
+        stage TEXT NOT NULL DEFAULT '',
+        extends_to_ms INTEGER NOT NULL DEFAULT 0
     ) STRICT
     """,
     "CREATE INDEX IF NOT EXISTS tasks_sent_of_owner ON tasks_sent (is_owners) WHERE is_owners = 1",
@@ -103,7 +104,8 @@ SCHEMA = (
         outbox INTEGER,
         boot TEXT NOT NULL DEFAULT '',
         kept_until_ms INTEGER NOT NULL DEFAULT 0,
-        stage TEXT NOT NULL DEFAULT ''
+        stage TEXT NOT NULL DEFAULT '',
+        extends_to_ms INTEGER NOT NULL DEFAULT 0
     ) STRICT
     """,
     """
