@@ -160,7 +160,7 @@ class SteppingNode(PayingNode):
         (driver, near), (far, server) = memory_stream_pair(), memory_stream_pair()
         pipe = DatabasePipe(near, far, self._guest.admit, partial(self._note_closed, name))
         self._services.start_soon(pipe.run)
-        await driver.send_all(b"INSERT")
+        await driver.send_all(b"Q\0\0\0\x0bINSERT\0")
         await server.receive_some()
         self._servers[name], self._sql[name] = server, "sent"
         self._sent[name] += 1

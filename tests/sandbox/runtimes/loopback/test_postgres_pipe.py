@@ -135,3 +135,51 @@ async def test_goodbye_before_the_answer_leaves_the_statement_cut():
         await passed(ends.driver, ends.server, TERMINATE)
     assert not ends.pipe.has_quit
     assert ends.traffic.was_cut
+
+
+def messages(kinds):
+    """Return a message of each kind. A row looks like the end of an answer."""
+    bodies = {"S": b"", "H": b"", "c": b"", "Z": b"I", "D": READY}
+    return b"".join(message(kind.encode(), bodies.get(kind, b"SZ\0")) for kind in kinds)
+
+
+@pytest.mark.parametrize(
+    ("dialog", "is_cut"),
+    [
+        ("PDH 1tn", False),  # asyncpg's prepare
+        ("Q CZ PDH 1tn", False),
+        ("PBESPBES 12CZ", True),
+        ("PBESPBES 12CZ12CZ", False),
+        ("QQ CZ", True),
+        ("Q CZ PBEH 12C", True),  # the statement may be a COMMIT
+        ("PBEH 12C S Z", False),
+        ("Q TD", True),
+        ("F VZ", False),
+        ("Q G ddc CZ", False),
+        ("PBES 12G ddcS CZ", False),  # the server ignores the first Sync
+        ("PBES 12G ddfS EZ", False),
+        ("PBES 12G ddc C", True),
+        ("PBES 12G ddcS C", True),
+    ],
+)
+@pytest.mark.parametrize("piece_bytes", [1, 4, 7, 1_000])
+async def test_connection_is_cut_only_if_an_answer_is_missing(dialog, is_cut, piece_bytes):
+    async with piped() as ends:
+        source, target = ends.driver, ends.server
+        for data in map(messages, dialog.split()):
+            for start in range(0, len(data), piece_bytes):
+                await passed(source, target, data[start : start + piece_bytes])
+            source, target = target, source
+        assert bool(ends.traffic.busy) == is_cut
+        assert ends.pipe.is_between_messages
+        await passed(ends.driver, ends.server, TERMINATE)
+    assert ends.traffic.was_cut == is_cut
+
+
+async def test_open_transaction_is_busy_but_its_close_is_no_cut():
+    async with piped() as ends:
+        await passed(ends.driver, ends.server, QUERY)
+        await passed(ends.server, ends.driver, message(b"Z", b"T"))
+        await passed(ends.driver, ends.server, messages("PDH"))
+        assert ends.traffic.busy
+    assert not ends.traffic.was_cut

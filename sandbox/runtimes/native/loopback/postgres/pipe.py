@@ -1,4 +1,4 @@
-"""Move the bytes of one connection between a driver and a server, without parsing them.
+"""Move the bytes of one connection between a driver and a server, without changing them.
 
 Each direction holds one chunk, and reads the next only when that one has been written. A slow
 reader therefore slows the other end through TCP, and memory stays flat whatever the result's size.
@@ -6,10 +6,9 @@ reader therefore slows the other end through TCP, and memory stays flat whatever
 A direction pays for its event loop time between its read and its write. After the write, the answer
 would often be ready, so the loop would look busy, and the pause would delay the next query.
 
-The pipe looks at one thing: whether the server's latest bytes end with ReadyForQuery. A row could
-end a chunk with the same six bytes, so no permission depends on that. It only tells whether the
-node can add an error message, whether a statement may have been left without an answer, and whether
-a transaction is open when a step ends.
+The pipe reads only the messages' headers (`exchange.py`). They tell whether the node can add an
+error message, whether a statement may have been left without an answer, and whether a transaction
+is open when a step ends.
 
 Between tasks, the server's bytes wait, but its close must not: a pool would hand the dead
 connection to the next task. A server says why it closes, so the close is behind an error message.
@@ -27,13 +26,11 @@ import trio
 from sandbox.pacing.race import result_unless
 from sandbox.pacing.rate import settle
 from sandbox.postgres.messages import FAREWELL_KINDS, error_response, farewell_code
+from sandbox.runtimes.native.loopback.postgres.exchange import DatabaseExchange
 from sandbox.runtimes.postgres_port import DatabaseTraffic
 
 CHUNK_BYTES: Final = 128 << 10  # decrypting and copying this takes about 0.2 ms
 _TERMINATE: Final = b"X\0\0\0\4"
-_READY: Final = b"Z\0\0\0\5"  # followed by the transaction's status
-_IDLE: Final = b"I"  # the status without a transaction
-_TAIL_BYTES: Final = len(_READY) + 1
 _FAREWELL_BYTES_MAX: Final = 2_000  # PostgreSQL's longest has about 500
 SERVER_CLOSED: Final = "the server closed the connection"
 
@@ -60,6 +57,7 @@ class DatabasePipe:
         self.has_quit = False
         self.is_between_messages = True
         self.has_server_closed = False
+        self._exchange = DatabaseExchange()
         self._unanswered: Sequence[DatabaseTraffic] = ()  # of the tasks that may await an answer
         self._busy_for: Sequence[DatabaseTraffic] = ()  # likewise, or may have a transaction open
 
@@ -88,6 +86,12 @@ class DatabasePipe:
             traffic.busy.discard(self.abort)
         self._busy_for = ()
 
+    def _release_if_answered(self) -> None:
+        if not self._exchange.is_unanswered:
+            self._unanswered = ()
+        if not self._exchange.is_busy:
+            self._rest()
+
     async def _to_server(self) -> None:
         while data := await self.driver.receive_some(CHUNK_BYTES):
             await settle()
@@ -96,16 +100,17 @@ class DatabasePipe:
                 self.has_quit = True
                 await self.server.send_all(data)
                 return
-            self._unanswered = await self.admit(True)
+            admitted = await self.admit(True)
             self._rest()  # the process may have other tasks by now
-            self._busy_for = self._unanswered
-            for traffic in self._unanswered:
+            self._unanswered = self._busy_for = admitted
+            for traffic in admitted:
                 traffic.busy.add(self.abort)
                 traffic.sent_bytes += len(data)
+            self._exchange.note_sent(data)
+            self._release_if_answered()
             await self.server.send_all(data)
 
     async def _to_driver(self) -> None:
-        tail = b""
         while data := await self._from_server():
             await settle()
             if data.startswith(FAREWELL_KINDS) and len(data) < _FAREWELL_BYTES_MAX:
@@ -114,15 +119,11 @@ class DatabasePipe:
                     break
             for traffic in await self.admit(False):
                 traffic.received_bytes += len(data)
-            tail = (tail + data[-_TAIL_BYTES:])[-_TAIL_BYTES:]
-            is_ready = tail.startswith(_READY)
-            if is_ready:
-                self._unanswered = ()
-                if tail.endswith(_IDLE):
-                    self._rest()
+            self._exchange.note_received(data)
+            self._release_if_answered()
             self.is_between_messages = False
             await self.driver.send_all(data)
-            self.is_between_messages = is_ready
+            self.is_between_messages = self._exchange.is_server_between_messages
         self.has_server_closed = True
 
     async def _closes_unadmitted(self, held: bytearray) -> bool:
