@@ -2,6 +2,8 @@
 
 # ruff: noqa: F811 - fixtures
 import json
+import os
+import signal
 from collections import defaultdict
 from unittest.mock import AsyncMock
 
@@ -105,6 +107,13 @@ class PoolWorld(Clerk, CodeInPlace, Weather):
         return [running.pid for running in self.runtime.runners.groups]
 
 
+async def kill_import(world):
+    await until(lambda: any(world.pids))
+    (pid,) = world.pids
+    os.kill(pid, signal.SIGKILL)
+    await until(lambda: pid not in world.pids)
+
+
 @pytest.fixture
 async def world(nursery, folder, monkeypatch):
     monkeypatch.setattr(pool, "TICK_S", 0.02)
@@ -142,6 +151,27 @@ async def test_broken_import_shows_without_a_task_until_a_reload(world, monkeypa
     await world.agent.reload()
     await until(lambda: world.agent.condition is Condition.READY)
     assert not world.agent.status.import_failure
+
+
+async def test_queue_stays_when_imports_are_killed_from_outside(world):
+    await world.admit("import time; time.sleep(0.5)" + SYNC, workers=4, restart_backoff_s=0.01)
+    await kill_import(world)  # before the first task, so nothing else starts another import
+    await until(lambda: any(world.pids))
+    for number in range(1, 5):
+        world.send(number)
+    await until(lambda: any(len(group.queue) == 4 for group in world.runtime.runners.queued))
+    for _ in range(3):
+        await kill_import(world)
+    for number in range(1, 5):
+        await world.finish(number)
+    assert world.agent.condition is Condition.READY
+
+
+async def test_import_that_is_always_killed_shows_and_fails_a_task_as_a_lost_worker(world):
+    await world.admit("import os; os.kill(os.getpid(), 9)", restart_backoff_s=0.01)
+    await until(lambda: "killed" in world.agent.status.import_failure)
+    assert not world.pids
+    assert "the worker was lost 3 times" in (await world.run("hi")).why
 
 
 async def test_tasks_have_not_begun_during_an_installation_and_can_be_cancelled(world):

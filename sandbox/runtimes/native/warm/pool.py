@@ -9,6 +9,9 @@ Waiting tasks keep their processes, so the budget could deadlock them with their
 may therefore exceed it if it is nested more deeply than every running task of its agent. The
 deepest task can always run, and each agent can always run one.
 
+An import that something else kills, such as the OOM killer, says nothing about the agent's code. It
+counts as a lost worker of the first queued task, which has a few attempts, and the others stay.
+
 Schemas and import errors are public. If an agent has mounts, they therefore come from a first
 process without any, which runs no task.
 """
@@ -35,6 +38,7 @@ from sandbox.runtimes.native.worker import BUSY_PROCESSES_MAX, ProcessTable
 
 TICK_S: Final = 0.5  # between measurements of memory, and checks for long waits
 RETRY_S: Final = 5.0  # after a failed import, tasks fail without repeating it for this long
+LOST_IMPORTS_MAX: Final = 3  # in a row; after that, only a task starts another import
 PROCESSES_MAX: Final = 64  # per node, however small they are; each takes about 20 descriptors
 _IMPORTING: Final = "importing its code"
 
@@ -110,13 +114,14 @@ class RunnerGroup:
         self._latest: RunnerProcess | None = None  # the last one to finish or fail its import
         self._size_bytes = 0  # of a process after its import
         self._retry_at_s = -math.inf
+        self._lost_imports = 0  # since an import last finished or failed
         self._is_admitted = self._is_closed = self._has_imported = False
         self._is_shared = True  # whether an async agent's tasks may overlap in a process
         self.mounts = tuple(dict.fromkeys(self.spec.filesystem_mounted))
 
     @property
     def starting(self) -> str:
-        if self._latest is not None:
+        if self._latest is not None or self._lost_imports >= LOST_IMPORTS_MAX:
             return ""
         is_installing = self._importing and not any(self.pids())
         return "preparing its libraries" if is_installing else _IMPORTING
@@ -136,6 +141,7 @@ class RunnerGroup:
         for process in self._alive():
             process.retire()
         self._latest = None
+        self._lost_imports = 0
         self._retry_at_s = -math.inf
 
     def stop_sharing(self) -> None:
@@ -272,8 +278,23 @@ class RunnerGroup:
             self.pool.table.running.remove(process)
         del self.pool.groups[process]
         why = f"the import was killed by {process.how.explained}"
-        process.hello = process.hello or RunnerHello(error=why)
+        if process.hello or process.is_killed:
+            process.hello = process.hello or RunnerHello(error=why)
+        elif self._importing.pop(process, None):
+            self._note_lost_import(process, why)
         self._note_change(process)
+
+    def _note_lost_import(self, process: RunnerProcess, why: str) -> None:
+        self._lost_imports += 1
+        if self.queue:
+            reservation = self.queue.pop(0)
+            reservation.process = process  # it has ended, so the task loses its worker
+            reservation.settled.set()
+        if self._lost_imports < LOST_IMPORTS_MAX:
+            if self._is_admitted:
+                self.warm_up()
+        elif not process.mounts:
+            self.import_failure = why
 
     async def _watch(self, process: RunnerProcess) -> None:
         while True:
@@ -290,6 +311,7 @@ class RunnerGroup:
         """Record the outcome of an import that has just ended, and serve the queues."""
         if (hello := process.hello) and self._importing.pop(process, None):
             self._latest = process
+            self._lost_imports = 0
             self._size_bytes = process.size_bytes
             self._retry_at_s = trio.current_time() + RETRY_S if hello.error else -math.inf
             if not process.mounts:
