@@ -7,6 +7,9 @@
             ◀─────────────────────── ANSWER  the worker blocks until this arrives
       DONE or FAULT ───────────────▶         then the next RUN
 
+A Python agent also sends STEP when one of its steps begins or ends. That frame has no number and no
+answer, so it changes nothing in a replay.
+
 A Python agent's fork sends READY again just before DONE if it can run another task.
 
 A *started* (background) CALL gets no immediate ANSWER, and the guest continues. When a later
@@ -18,6 +21,7 @@ A compiler process sends CHUNK … CHUNK DONE, or FAULT. Each frame is a little-
 type byte and a body. Frames carry no permissions: the node knows which agent owns each channel.
 """
 
+import re
 import struct
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
@@ -46,6 +50,9 @@ _CALL = struct.Struct("<IB")
 _ANSWER = struct.Struct("<IB")
 _DONE = struct.Struct("<BQ")
 _CODES: Final = tuple(FaultCode)
+STEPS_NOTED_MAX: Final = 1_000  # per attempt; a loop of steps must not use up the audit rate limit
+# A failure names the steps to the sender, so a name must not be able to hold a sentence.
+_STEP_NOTE: Final = re.compile(r"(0|[1-9][0-9]{0,8}) (began|returned|raised) (\w{1,64})")
 
 # All functions for agents, with their parameters: "s" text, "u" u32, "j" a JSON text that the frame
 # carries as `formats.json_cbor`. The position is the number on the wire, so add new functions only
@@ -118,9 +125,12 @@ class FrameKind(IntEnum):
     DONE = 5
     FAULT = 6
     CHUNK = 7
+    STEP = 8
 
 
-FROM_WORKER: Final = frozenset({FrameKind.READY, FrameKind.CALL, FrameKind.DONE, FrameKind.FAULT})
+FROM_WORKER: Final = frozenset(
+    {FrameKind.READY, FrameKind.CALL, FrameKind.STEP, FrameKind.DONE, FrameKind.FAULT}
+)
 FROM_COMPILER: Final = frozenset({FrameKind.CHUNK, FrameKind.DONE, FrameKind.FAULT})
 FROM_NODE: Final = frozenset({FrameKind.RUN, FrameKind.ANSWER})
 
@@ -296,7 +306,21 @@ class Chunk:
     data: bytes
 
 
-Frame = Ready | Run | Call | Answer | GuestReturned | Faulted | Chunk
+@dataclass(frozen=True, slots=True)
+class StepNote:
+    """A worker's message about the task's step `number`. `event` is began, returned or raised."""
+
+    number: int
+    event: str
+    name: str
+
+    @classmethod
+    def parse(cls, text: str) -> Self | None:
+        found = _STEP_NOTE.fullmatch(text)
+        return None if found is None else cls(int(found[1]), found[2], found[3])
+
+
+Frame = Ready | Run | Call | StepNote | Answer | GuestReturned | Faulted | Chunk
 
 
 def encode(frame: Frame) -> bytes:
@@ -336,6 +360,9 @@ def encode(frame: Frame) -> bytes:
         case Chunk(data):
             kind = FrameKind.CHUNK
             body = data
+        case StepNote(number, event, name):
+            kind = FrameKind.STEP
+            body = f"{number} {event} {name}".encode()
         case _:
             raise AssertionError("cannot encode a frame of an unknown type")
     head = _LENGTH.pack(1 + len(body)) + bytes([kind])
@@ -402,6 +429,8 @@ def decode(payload: bytes | memoryview) -> Frame:
                 frame = Faulted(_FAULT_KINDS[body[0]], _text(body[1:], bytes_max=WHY_BYTES_MAX))
             case FrameKind.CHUNK:
                 frame = Chunk(bytes(body))
+            case FrameKind.STEP:
+                frame = _decode_step_note(body)
             case unknown:
                 raise ProtocolBroken(
                     "frame", why=f"unknown type {unknown} in a message between node and worker"
@@ -427,6 +456,13 @@ def _text(data: memoryview, *, bytes_max: int = TEXT_BYTES_MAX) -> str:
         return str(data, "utf-8")
     except UnicodeDecodeError as malformed:
         raise ProtocolBroken("frame", why="a string is not UTF-8") from malformed
+
+
+def _decode_step_note(body: memoryview) -> StepNote:
+    note = StepNote.parse(_text(body, bytes_max=WHY_BYTES_MAX))
+    if note is None:
+        raise ProtocolBroken("frame", why="expected the number, event and name of a step")
+    return note
 
 
 def _decode_call(body: memoryview) -> Call:

@@ -55,6 +55,12 @@ def _open_acts() -> OpenActs:
     return OpenActs()
 
 
+# Numbers for `CallMemory.set_in_doubt` whose effect depends on how the task ends. See `is_in_doubt`
+# in `sync/tasks/running.py`.
+FINISHED_SQL = -20
+AT_SERVER = -21
+
+
 @dataclass(frozen=True, slots=True)
 class RememberedAnswer:
     """A host call's stored result, for replay. The storage layer does not interpret its fields."""

@@ -101,6 +101,10 @@ class AnswerMemory:
         """Return whether an earlier attempt may have stored a result for host call `number`."""
         return number <= self._new_from
 
+    def is_replaying(self, number: int) -> bool:
+        """Return whether an earlier attempt has reached host call `number`. Raises PortRefused."""
+        return self.may_have(number) and self._store.recall(self._task_id, number) is not None
+
     def whole_from(self, first: int) -> Iterator[Answer]:
         """Yield the stored host call results in order, starting at call number `first`.
 

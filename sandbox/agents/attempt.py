@@ -28,12 +28,13 @@ from sandbox.agents.frames import take_batch
 from sandbox.agents.lasting_calls import MISMATCH
 from sandbox.agents.open_call import OpenHostCall
 from sandbox.agents.repeats import RepeatGuard, abridged
+from sandbox.agents.step_audit import StepAudit
 from sandbox.agents.task_context import MS_PER_MIB, TaskContext, canonical
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities import s3_fetch
 from sandbox.capabilities.base import AGENT_LEFT, Effect, NodeState, Unreadable, WaitTerms
-from sandbox.capabilities.durable_steps import BeginStep
+from sandbox.capabilities.durable_steps import BeginStep, EndStep
 from sandbox.capabilities.records import PlannedCall, UpdateRecords
 from sandbox.capabilities.task import Next
 from sandbox.errors import (
@@ -80,12 +81,12 @@ from sandbox.gate import (
     read_request,
 )
 from sandbox.hostcall import Answer as AnswerFrame
-from sandbox.hostcall import Call, is_long
+from sandbox.hostcall import Call, StepNote, is_long
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sandbox.pacing.spans import SpanKind
 from sandbox.pacing.threads import in_thread
-from sandbox.ports import RememberedAnswer, TaskRun
+from sandbox.ports import AT_SERVER, RememberedAnswer, TaskRun
 from sandbox.rules.approvals import (
     Approved,
 )
@@ -121,6 +122,7 @@ class Attempt:
         self._next = 0
         self._ports = agent_context.host_context.ports
         self._answers = self.context.answers
+        self._step_audit = StepAudit(self.context)
         self._unanswered: set[int] = set()
         self._is_resting = False
         self._is_parked = False
@@ -176,6 +178,11 @@ class Attempt:
             raise ProtocolBroken("worker", why=f"expected call {self._next}, got {call.number}")
         self._next += 1
         self._unanswered.add(call.number)
+
+    async def note_step(self, note: StepNote) -> None:
+        with self.agent_context.share:
+            self._step_audit.note(note, next_call=self._next)
+        await self.agent_context.share.settle()
 
     def taken(self, number: int) -> None:
         self.context.ended.remove(number)
@@ -267,6 +274,8 @@ class Attempt:
         if request.function.capability and not opened.is_replayed and is_hashed(request, answer):
             self._answers.note_read(request.number, answer)
         request.call.answered(opened, answer)
+        if isinstance(request.call, BeginStep):
+            self._step_audit.began(request.number, request.call.function_name)
         return answer
 
     def _report_answer(
@@ -529,6 +538,8 @@ class Attempt:
                 self._answers.conclude(request, answer)
                 if request.call.is_irreversible and _had_no_effect(answer):
                     self._note_effect(changes=-1)
+                elif request.call.is_irreversible and self.context.agent.url:
+                    self._ports.memory.set_in_doubt(self.task.id, AT_SERVER, is_in_doubt=True)
                 if answer == AGAIN:  # the retry may go to a free model
                     self._priced.discard(request.number)
             case Consume():
@@ -650,6 +661,8 @@ class Attempt:
             request.hash,
             facts=facts,
         )
+        if isinstance(request.call, EndStep) and event is AuditEvent.DONE:
+            record = self._step_audit.described(record, request.call)
         return self.agent_context.audit_writer.record(record, now_s=trio.current_time())
 
     def _charge_frame(self, size: int) -> None:

@@ -60,14 +60,6 @@ class DataGuard:
         self, session: WorkerSession[Attempt], limits: AttemptLimits
     ) -> Outcome | WorkerBroken:
         """Run the task. Raises PortRefused."""
-        outcome = await self._guarded(session, limits)
-        if isinstance(outcome, AttemptFailed) and outcome.code != REJECTED_CODE:
-            return replace(outcome, why=outcome.why + session.attempt.context.steps.failure_note())
-        return outcome
-
-    async def _guarded(
-        self, session: WorkerSession[Attempt], limits: AttemptLimits
-    ) -> Outcome | WorkerBroken:
         context = session.attempt.context
         postgres = context.worker_lease.postgres if context.worker_lease else None
         if not (self.mounts or self.databases):

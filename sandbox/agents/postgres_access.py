@@ -22,7 +22,7 @@ from sandbox.agents.attempt import Attempt
 from sandbox.agents.postgres_repeats import ask_to_repeat
 from sandbox.audit import RECORDS_PER_S, AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable, Fault, FaultCode, PortRefused
-from sandbox.ports import AttemptFailed
+from sandbox.ports import FINISHED_SQL, AttemptFailed
 from sandbox.rules import postgres_admission, postgres_labels
 from sandbox.rules.labels import CLEAN, LabelRules
 from sandbox.runtimes.base import DATABASE_MARK, STEP_HASH_PREFIX
@@ -59,6 +59,7 @@ class TaskPostgres:
         self._marked = trio.Event()
         self._marks: list[int] = []  # the numbers of the stored marks
         self._has_sent = False
+        self._is_unsettled = False  # some SQL is not covered by a step's outcome
         self._had_steps = False  # in an earlier attempt
         self._has_ended = False
         consumers = self._ports.consumers
@@ -127,6 +128,7 @@ class TaskPostgres:
     def note_statement(self, name: str) -> None:
         self._refuse_outside_step(has_steps=self._steps.has_begun)
         self._has_sent = True
+        self._is_unsettled = True
         if not self._steps.open:  # even with `retry`, the rows may differ after a long wait
             self.used_outside = name
 
@@ -154,10 +156,20 @@ class TaskPostgres:
             for abort in list(traffic.busy):
                 abort()
 
-    def store_doubt(self) -> None:
-        """In the open transaction, make every later failure doubtful, except the agent's own."""
-        if self._has_sent:
-            self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=True)
+    def store_doubt(self, *, is_last: bool) -> None:
+        """In the transaction that ends a step, store what its SQL means for a later failure.
+
+        A crash or a time limit is doubtful, because the agent cannot say what it did. If the step
+        `is_last`, and each statement has its answer, a cancellation or an expiry is not.
+        """
+        if not self._has_sent:
+            return
+        # While the lock is held, the mark of a further statement may be on its way to the disk.
+        is_open = self.keeps_mark or self.is_busy or self.cuts or self._admitting.locked()
+        self._is_unsettled = bool(is_open or not is_last)
+        memory = self._ports.memory
+        memory.set_in_doubt(self._task.id, FINISHED_SQL, is_in_doubt=True)
+        memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=self._is_unsettled)
 
     def removable_marks(self) -> Sequence[int]:
         """Return the marks that the last open step may remove, once it has its outcome."""
@@ -237,6 +249,10 @@ class TaskPostgres:
         if has_failed_itself and (self._marked.is_set() or self._steps.has_begun):
             with suppress(PortRefused), self._ports.memory.transaction():
                 self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=is_in_doubt)
+                self._ports.memory.set_in_doubt(self._task.id, FINISHED_SQL, is_in_doubt=False)
+        elif self._is_unsettled and self._steps.has_begun:  # with `retry`, no mark has said so
+            with suppress(PortRefused), self._ports.memory.transaction():
+                self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=True)
         for name, traffic in self.admitted.items():
             facts = (
                 ("sent_bytes", str(traffic.sent_bytes)),

@@ -14,7 +14,7 @@ from sandbox.agents.trace import Trace
 from sandbox.agents.worker_session import WorkerBroken, WorkerSession
 from sandbox.errors import AgentFault
 from sandbox.gate import Answer, read_request
-from sandbox.hostcall import AttemptLimits, Call
+from sandbox.hostcall import AttemptLimits, Call, StepNote
 from sandbox.ports import AttemptCompleted, AttemptFailed, Outcome, TaskRun
 from sandbox.runtimes.base import Worker
 
@@ -81,6 +81,9 @@ class Rerun:
 
     def accept(self, call: Call) -> None:
         """Do nothing, because `answer` checks the call against the trace."""
+
+    async def note_step(self, note: StepNote) -> None:
+        """Do nothing, because the original run has audited its steps."""
 
     def taken(self, number: int) -> None:
         """Do nothing, because the trace fixes the order of asynchronous calls."""

@@ -16,13 +16,14 @@ open step wrote a byte, so only the last open step removes the mark.
 
 import json
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sandbox.errors import ActFailed, FaultCode
+from sandbox.errors import ActFailed, FaultCode, PortRefused
 from sandbox.runtimes.base import STEP_HASH_PREFIX
 
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ class TaskSteps:
             )
             return
         # The step's calls are not replayed, so restore what they would have told the attempt.
-        self._ended[name] = None
+        self.note_ran(name)
         context.sent.update(stored["subtasks"])
         context.seen_questions.update(stored["questions"])
         context.opened_files.update(map(tuple, stored["files"]))
@@ -142,7 +143,7 @@ class TaskSteps:
         if is_left_open:
             postgres.keeps_mark = True  # it may have committed earlier statements
             self._open.pop(number, None)
-            self._ended[step.name] = None
+            self.note_ran(step.name)
             raise ActFailed(FaultCode.INVALID, _OPEN.format(step.name))
 
     def _owns_connections(self) -> bool:
@@ -156,7 +157,7 @@ class TaskSteps:
         postgres = self.postgres
         marks: Collection[int] = ()
         if postgres is not None:
-            postgres.store_doubt()
+            postgres.store_doubt(is_last=self._owns_connections())
             marks = postgres.removable_marks() if self._owns_connections() else ()
         stored = {
             "outcome": outcome,
@@ -168,7 +169,7 @@ class TaskSteps:
         context.answers.finish_step(number, text, [*step.calls, *marks])
         # If the commit fails after all, the stored mark stays, which errs on the safe side.
         del self._open[number]
-        self._ended[step.name] = None
+        self.note_ran(step.name)
         if postgres is not None and marks:
             self.marks.difference_update(marks)
             postgres.forget_marks()
@@ -187,11 +188,18 @@ class TaskSteps:
             )
             raise ActFailed(FaultCode.INVALID, why)
 
-    def failure_note(self) -> str:
-        """Return a suffix for the task's error, because a failure does not undo its steps."""
-        if not self._ended:
-            return ""
+    def note_ran(self, name: str) -> None:
+        """Store that a step has run, for the reason of a failure or cancellation, in either tier.
+
+        Neither undoes the step, and either may come while the task has no attempt.
+        """
+        if name in self._ended or len(self._ended) > NAMED_MAX:
+            return
+        self._ended[name] = None
         names = list(self._ended)
         if len(names) > NAMED_MAX:
-            names[NAMED_MAX:] = [f"{len(names) - NAMED_MAX} more"]
-        return f"; steps that ran, and were not undone: {', '.join(names)}"
+            names[NAMED_MAX:] = ["others"]
+        if (port := self._context.ports.steps) is not None:
+            note = f"; steps that ran, and were not undone: {', '.join(names)}"
+            with suppress(PortRefused):  # the audit log has them too
+                port.keep_note(self._context.task, note)

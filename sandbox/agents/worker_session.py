@@ -41,6 +41,7 @@ from sandbox.hostcall import (
     Frame,
     GuestReturned,
     Run,
+    StepNote,
 )
 from sandbox.hostcall import Answer as AnswerFrame
 from sandbox.ports import (
@@ -111,6 +112,9 @@ class CallAnswerer(Protocol):
 
     async def answer(self, call: Call) -> Answer:
         """Perform a host call, and return its result for the guest."""
+
+    async def note_step(self, note: StepNote) -> None:
+        """Record that a step of a tier 1 agent has begun or ended."""
 
     def taken(self, number: int) -> None:
         """Record that the guest has collected the result of a started call."""
@@ -210,7 +214,7 @@ class WorkerSession[AnswererT: CallAnswerer]:
         is_from_owner = task.sender == context.host_context.me and not task.chain
         text = task_json(task, by_owner=is_from_owner and bool(context.spec.builtin))
         await self.worker.send(Run(limits, text, task.allows_large_uploads))
-        frame = await self.worker.receive()
+        frame = await self._receive()
         if not isinstance(frame, Call):  # a task without calls needs no nursery
             return self._outcome_of(frame)
         outcome: Outcome | WorkerBroken | None = None
@@ -256,7 +260,12 @@ class WorkerSession[AnswererT: CallAnswerer]:
                 if frame.function == "task.next" and isinstance(answer, str) and answer:
                     await self._send_result(int(answer))
                 await self._send(AnswerFrame(frame.number, answer))
-            frame = await self.worker.receive()
+            frame = await self._receive()
+        return frame
+
+    async def _receive(self) -> Frame:
+        while isinstance(frame := await self.worker.receive(), StepNote):
+            await self.attempt.note_step(frame)
         return frame
 
     def _outcome_of(self, last: Frame) -> Outcome | WorkerBroken:

@@ -22,6 +22,12 @@ class StepPort(Protocol):
     def note_resumed(self, task: TaskRun, why: str) -> None:
         """Add a step noting that the task resumed after an interruption."""
 
+    def keep_note(self, task: TaskRun, note: str) -> None:
+        """Store the text that will follow the reason if the task fails or is cancelled.
+
+        This joins the open transaction, if there is one.
+        """
+
 
 @dataclass(frozen=True, slots=True)
 class RecordStep(CallWithoutTarget):

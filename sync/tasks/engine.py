@@ -62,6 +62,7 @@ from sync.tasks.questions import Asking, NewReply, Replying
 from sync.tasks.receiver import TaskReceiver
 from sync.tasks.rows import Outgoing
 from sync.tasks.sender import NewTask, TaskSender
+from sync.tasks.stages import stage_of
 from sync.tasks.step_delivery import StepDelivery
 from sync.tasks.steps import WorkStep
 from sync.tasks.store import TaskStore
@@ -110,6 +111,7 @@ class TaskEngine:
         """
         self._store = store
         self._limits = limits
+        self._me = author.public_key
         self._clock = clock = TaskClock(store, settled_ms, boot)
         self._outbox = outbox = Outbox(store, author, limits, random, observer or TaskObserver())
         self.mail = outbox.mail
@@ -124,7 +126,7 @@ class TaskEngine:
         self.placing = self._sender.placing
         self.abandon = self._sender.abandon
         self.views = TaskViews(store, outbox, clock, self.receiver, self._sender.previews)
-        self.waits = WaitNotices(store, outbox)
+        self.waits = WaitNotices(store, outbox, self.receiver.notify_if_held)
         self._previews = self.receiver.previews
         self._steps = StepDelivery(store, store.steps, outbox, me=author.public_key)
         self._confirmations = StepDelivery(store, store.confirmations, outbox, me=author.public_key)
@@ -183,8 +185,11 @@ class TaskEngine:
                 self._outbox.receipts.note(peer, envelope_id, Disposition.BUSY, now.mono_s, why)
                 return [TaskRefusal(peer, why)]
             case AttemptEnded(task_id, outcome, label):
-                self._progress.pop(task_id, None)  # the result replaces the progress
-                return self.receiver.attempt_ended(task_id, outcome, now, label)
+                # A result replaces the progress, but the stage tells where a task went wrong.
+                is_completed = isinstance(outcome, messages.Completed)
+                last = [] if is_completed else self._send_progress(task_id, now)
+                self._progress.pop(task_id, None)
+                return last + self.receiver.attempt_ended(task_id, outcome, now, label)
             case EndFound(task_id, outcome):
                 return self.receiver.end_found(task_id, outcome, now)
             case AttemptLost(task_id):
@@ -347,6 +352,7 @@ class TaskEngine:
         if effects := self.placing.move(task_id, member, tags, now):
             self._sender.previews.forget(task_id)
             self._store.drop_steps(task_id)
+            self._store.sent.set_stage(task_id, "")
         return effects
 
     def reply(self, order: NewReply, now: Moment) -> list[Effect]:
@@ -459,6 +465,8 @@ class TaskEngine:
                 self._outbox.delivery.link_up(peer)
                 self._previews.send_again(peer, now)
                 self.waits.link_up(peer)
+                if peer != self._me:
+                    self.waits.resend_stages(peer)
                 steps = self._confirmations.send_again(peer, now)
                 return steps + self._steps.send_again(peer, now) + self._outbox.pump(peer, now)
             case LinkDown(peer):
@@ -579,6 +587,8 @@ class TaskEngine:
         progress = self._progress.setdefault(task_id, _Progress(now.mono_s))
         cut = text[: self._limits.progress_characters_max]
         progress.text = cut.encode(errors="replace").decode()
+        if stage := stage_of(progress.text):
+            self._store.received.set_stage(task_id, stage)
         return self._send_progress(task_id, now) if progress.next_at <= now.mono_s else []
 
     def _text_written(self, written: TextWritten, now: Moment) -> list[Effect]:

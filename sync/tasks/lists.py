@@ -34,7 +34,11 @@ _SENT_BRIEF = RecordRows(SentTask, **SENT_COLUMNS, result=_BRIEF)
 _RECEIVED_BRIEF = RecordRows(ReceivedTask, provenance="chain", result=_BRIEF, message="''")
 _WANTED: Final = """number < ?1 AND number >= ?2 AND created_ms < ?3 AND (?4 = '' OR agent = ?4)
     AND (?5 = '' OR instr(casefold(title), casefold(?5)) OR instr(lower(hex(id)), ?5) = 1)
-    AND (?6 = '' OR {state} = ?6) ORDER BY number DESC LIMIT ?7"""
+    AND CASE ?6 WHEN '' THEN 1
+        WHEN 'unsuccessful' THEN {state} NOT IN ('open', 'TASK_STATE_COMPLETED')
+        ELSE {state} = ?6 END
+    ORDER BY number DESC LIMIT ?7"""
+UNSUCCESSFUL: Final = "unsuccessful"  # pseudo-state for a task that ended without completing
 OPEN: Final = "open"  # pseudo-state that matches any unfinished task
 _SENT_WANTED: Final = _WANTED.format(state=f"iif(ended_ms IS NULL, '{OPEN}', {SENT_STATE})")
 _RECEIVED_WANTED: Final = _WANTED.format(
@@ -66,7 +70,7 @@ class Wanted:
         before_ms: Only include tasks created before this time.
         since_ms: Paging may stop once it reaches tasks older than this.
         text: A case-insensitive substring of the title, or a prefix of the id.
-        state: A final A2A state, or `OPEN` for unfinished tasks.
+        state: A final A2A state, `UNSUCCESSFUL`, or `OPEN` for unfinished tasks.
         is_brief: Omit the agents' results.
     """
 

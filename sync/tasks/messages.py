@@ -74,13 +74,15 @@ class Disposition(enum.IntEnum):
     UNKNOWN = 7  # the envelope is about a task that this node does not know
 
 
-# Other releases match the next three strings, so they must not be reworded.
+# Other releases match the next four strings, so they must not be reworded.
 # The prefix of the reason when the sender may not send tasks to this agent.
 REFUSED_RIGHT = "no right "
 # Prefix of the reason if the clocks of the two nodes differ by more than the allowed skew.
 CLOCK_AHEAD = "clock: "
 # The PROGRESS text for a task that is paused until `task resume`.
 HELD = "it was interrupted, and waits for a person"
+# The PROGRESS text after `task resume`.
+RESUMED = "it was resumed"
 
 
 def clock_ahead(minutes: int) -> str:

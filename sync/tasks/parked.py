@@ -126,6 +126,10 @@ class ParkedTasks:
             return None
         return self._db.row("SELECT why, until_ms FROM tasks_parked WHERE task_id = ?", (task_id,))
 
+    def keys_of(self, task_id: bytes) -> list[bytes]:
+        sql = "SELECT key FROM tasks_parked_keys WHERE task_id = ?"
+        return [key for (key,) in self._db.rows(sql, (task_id,))]
+
     def note_turn(self, agent: str, task_id: bytes) -> None:
         """Record that the task `task_id` holds the lock on `agent`'s database and journal.
 

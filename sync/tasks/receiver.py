@@ -390,7 +390,7 @@ class TaskReceiver:
         if task_id not in self._held_tasks or task is None:
             return []
         self._held_tasks.remove(task_id)
-        notice = self._tell_sender(task, TaskState.WORKING, "it was resumed", now)
+        notice = self._tell_sender(task, TaskState.WORKING, messages.RESUMED, now)
         return notice + self._restart_queues([task.agent], now)
 
     def notify_if_held(self, task_id: bytes, now: Moment) -> list[Effect]:
@@ -784,6 +784,9 @@ class TaskReceiver:
         if (parked := self._store.parked.find(task.id)) is not None:
             why = f"the task expired while it waited for {parked[0]}"
             return self._finish_idle(task, Failed("timeout", why), now)
+        if self._store.running.last_call(task.id) >= 0:
+            interrupted = Failed("timeout", "the task expired before it could continue")
+            return self._finish_idle(task, interrupted, now) + self._cancel_made_by(task.id, now)
         why = "expired before it was started"
         return self._finish_idle(task, NeverStarted("expired", why), now)
 
@@ -791,18 +794,27 @@ class TaskReceiver:
         """End a task that is not running, discarding earlier attempts' uncommitted changes."""
         was_parked = self._store.parked.find(task.id) is not None
         cancel = [CancelAttempt(task.id)] if was_parked else []
-        return [DropStaged(task.id), *cancel, *self._finish(task, outcome, now)]
+        return [DropStaged(task.id), *cancel, *self._finish(task, outcome, now, is_idle=True)]
 
     def _finish(
-        self, task: ReceivedTask, outcome: Outcome, now: Moment, label: LabelBits | None = None
+        self,
+        task: ReceivedTask,
+        outcome: Outcome,
+        now: Moment,
+        label: LabelBits | None = None,
+        *,
+        is_idle: bool = False,
     ) -> list[Effect]:
         """Store and send a task's result, and delete its replay log."""
         self._held_tasks.discard(task.id)
-        outcome = sendable(outcome)
+        outcome = _with_steps_note(sendable(outcome), task.steps_note)
         reason = "" if isinstance(outcome, Completed) else outcome.why
         has_diverged = isinstance(outcome, Failed) and outcome.code == "nondeterministic"
         is_in_doubt = not isinstance(outcome, Completed) and self._store.running.is_in_doubt(
-            task.id, has_diverged=has_diverged
+            task.id,
+            has_diverged=has_diverged,
+            is_given_up=is_idle or isinstance(outcome, Cancelled),
+            is_asking=self._store.asked.open(task.id) is not None,
         )
         result = messages.result_task(
             task.id.hex(), task.context_id, outcome, now.wall_ms, is_in_doubt=is_in_doubt
@@ -913,6 +925,14 @@ def _repeatable(task: ReceivedTask, now: Moment) -> str:
         "the task completed, but its result was already delivered and is no longer stored",
     )
     return messages.result_task(task.id.hex(), task.context_id, gone, now.wall_ms)
+
+
+def _with_steps_note(outcome: Outcome, note: str) -> Outcome:
+    """Add the steps that ran to the reason for a failure or a cancellation, which undoes none."""
+    if not note or isinstance(outcome, Completed):
+        return outcome
+    is_rejection = isinstance(outcome, Failed) and outcome.code == "rejected"
+    return outcome if is_rejection else replace(outcome, why=outcome.why.rstrip() + note)
 
 
 def sendable(outcome: Outcome) -> Outcome:

@@ -48,6 +48,7 @@ class SentTask(NamedTuple):
     title: str = ""  # the start of the task's text
     client: str | None = None  # the API client that sent it, if any
     pool: bytes | None = None  # the pool's key, for a pool task
+    stage: str = ""  # see `stages.py`
 
     @property
     def is_placing(self) -> bool:
@@ -107,6 +108,8 @@ class ReceivedTask(NamedTuple):
     result: str | None = None  # A2A Task, JSON
     outbox: int | None = None  # the row of its result in the outbox, until the peer acknowledges it
     title: str = ""  # the start of its text; the rest is in `message`
+    stage: str = ""  # see `stages.py`
+    steps_note: str = ""  # names the steps that have run; it will follow the reason for a failure
 
     @property
     def chain(self) -> tuple[str, ...]:

@@ -78,6 +78,10 @@ TASK_BYTES_MAX: Final = 64 << 20  # total results per task; then TooManyCalls
 DELETED_AT_ONCE: Final = 4_096  # results deleted per event loop step; takes 3 ms
 # SQLite overwrites deleted data, so a batch also ends at this size.
 BYTES_DELETED_AT_ONCE: Final = 512 << 10
+# Two marks in `task_calls_in_doubt` that depend on how the task ends. The sandbox sets them, and
+# has the same numbers in `sandbox/ports.py`.
+FINISHED_SQL: Final = -20  # a step has sent SQL, and has its outcome
+AT_SERVER: Final = -21  # the server of a `url` agent has got the task
 _HAS_ACTED = -9  # in `task_calls_in_doubt`: the task has begun an irreversible call
 _MAY_HAVE_RUN = -8  # there too: a restore has lost what the task did after the backup
 _MAY_CHANGE = -7  # there too: a user has approved a change of a task that may have run
@@ -483,23 +487,38 @@ class RunningTasks:
                 self._db.execute(sql, (task_id, _HAS_ACTED))
         self._db.execute(sql, (task_id, number))
 
-    def is_in_doubt(self, task_id: bytes, *, has_diverged: bool = False) -> bool:
+    def is_in_doubt(
+        self,
+        task_id: bytes,
+        *,
+        has_diverged: bool = False,
+        is_given_up: bool = False,
+        is_asking: bool = False,
+    ) -> bool:
         """Return whether an irreversible call or an ended subtask has no known outcome.
 
         After a replay `has_diverged`, the agent cannot report what it did, so any of them counts.
         A task that may have run before a restore is in doubt until a user lets it make changes.
+
+        A task `is_given_up` if it is cancelled, or ended while it does not run. Its finished steps
+        are then no doubt, because the result names them. But a server may still complete it, unless
+        that server `is_asking` a question.
         """
         if self.must_ask_again(task_id):
             return True
         sql = (
             "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ?1"
-            " AND (?2 OR number NOT IN (?3, ?4, ?5))"
+            " AND (?2 OR number NOT IN (?3, ?4, ?5, ?6, ?7))"
             " UNION ALL SELECT 1 FROM tasks_sent WHERE origin_task = ?1 AND"
             " (?2 OR result ->> '$.metadata.inDoubt'"
             " OR result ->> '$.metadata.code' IN ('unknown', 'interrupted')) LIMIT 1"
         )
-        marks = (_HAS_ACTED, _MAY_HAVE_RUN, _MAY_CHANGE)
-        return bool(self._db.value(sql, (task_id, has_diverged, *marks)))
+        harmless = (
+            *(_HAS_ACTED, _MAY_HAVE_RUN, _MAY_CHANGE),
+            FINISHED_SQL if is_given_up else _HAS_ACTED,
+            _HAS_ACTED if is_given_up and not is_asking else AT_SERVER,
+        )
+        return bool(self._db.value(sql, (task_id, has_diverged, *harmless)))
 
     def _stored_bytes(self, task_id: bytes) -> int:
         total: int | None = self._db.value(

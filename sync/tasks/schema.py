@@ -105,7 +105,8 @@ SCHEMA = (
         boot TEXT NOT NULL DEFAULT '',
         kept_until_ms INTEGER NOT NULL DEFAULT 0,
         stage TEXT NOT NULL DEFAULT '',
-        extends_to_ms INTEGER NOT NULL DEFAULT 0
+        extends_to_ms INTEGER NOT NULL DEFAULT 0,
+        steps_note TEXT NOT NULL DEFAULT ''
     ) STRICT
     """,
     """

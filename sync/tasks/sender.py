@@ -47,6 +47,7 @@ from sync.tasks.previews import IncomingPreviews
 from sync.tasks.progress import ProgressUpdate
 from sync.tasks.questions import Replying
 from sync.tasks.rows import Outgoing, SentTask
+from sync.tasks.stages import stage_in
 from sync.tasks.states import (
     SENDER_TRANSITIONS,
     DeliveryStatus,
@@ -494,6 +495,8 @@ class TaskSender:
             return [Changed(task_id)]
         if envelope.issued_ms < task.progress_ms:
             return []
+        if (stage := stage_in(update)) and stage != task.stage:
+            self._store.sent.set_stage(task_id, stage)
         if question := self._store.questions.open(task_id):
             if not dialogue.withdraws(update, question.id):
                 return []

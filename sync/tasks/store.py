@@ -404,6 +404,9 @@ class SentTable:
             (update, issued_ms, task_id),
         )
 
+    def set_stage(self, task_id: bytes, stage: str) -> None:
+        self._update(task_id, stage=stage)
+
     def set_cancel(self, task_id: bytes, outbox: int | None) -> None:
         """Mark a sent task as cancelled.
 
@@ -456,7 +459,7 @@ class SentTable:
         """Delete a task's content, keeping what is needed to detect a duplicate."""
         self._new.drop(task_id)
         self._db.execute(
-            "UPDATE tasks_sent SET title = '', reason = iif(result IS NULL, reason, ?),"
+            "UPDATE tasks_sent SET title = '', stage = '', reason = iif(result IS NULL, reason, ?),"
             f" result = {_WITHOUT_TEXTS} WHERE id = ?",
             (ERASED, task_id),
         )
@@ -610,6 +613,10 @@ class ReceivedTable:
     def unfinished_of(self, peer: bytes) -> list[bytes]:
         return self._ids("peer = ?", peer)
 
+    def with_stage(self, peer: bytes) -> list[bytes]:
+        """Return the unfinished tasks from `peer` that have a stage."""
+        return self._ids("peer = ? AND stage <> ''", peer)
+
     def senders(self) -> list[bytes]:
         """Return the peers that have unfinished tasks here."""
         sql = "SELECT DISTINCT peer FROM tasks_received WHERE finished_ms IS NULL"
@@ -637,6 +644,12 @@ class ReceivedTable:
 
     def set_expiry(self, task_id: bytes, expires_ms: int) -> None:
         self._update(task_id, "expires_ms = ?", expires_ms)
+
+    def set_stage(self, task_id: bytes, stage: str) -> None:
+        self._update(task_id, "stage = ?", stage)
+
+    def set_steps_note(self, task_id: bytes, note: str) -> None:
+        self._update(task_id, "steps_note = ?", note)
 
     def set_cancel(self, task_id: bytes, why: str) -> None:
         self._update(task_id, "cancel = 1, reason = ?", why)
@@ -706,7 +719,10 @@ class ReceivedTable:
         """Delete all of a finished task's content but keep its state. Return the bytes freed."""
         sql = "SELECT octet_length(result) FROM tasks_received WHERE id = ?"
         size: int = self._db.value(sql, (task_id,)) or 0
-        columns = f"title = '', reason = iif(result IS NULL, reason, ?), result = {_WITHOUT_TEXTS}"
+        columns = (
+            "title = '', stage = '', steps_note = '', reason = iif(result IS NULL, reason, ?),"
+            f" result = {_WITHOUT_TEXTS}"
+        )
         self._update(task_id, columns, ERASED)
         return size - (self._db.value(sql, (task_id,)) or 0)
 

@@ -51,6 +51,7 @@ class TaskView(NamedTuple):
     is_cancel_asked: bool = False  # only for sent tasks
     origin_task: bytes | None = None  # the parent task, if an agent of this node sent it
     never_ran: bool = False  # a sent task is known to have ended without reaching its agent
+    stage: str = ""  # the start of the agent's last progress text
 
     @property
     def is_placing(self) -> bool:
@@ -237,6 +238,10 @@ class TaskViews:
         found = self._store.parked.find(task_id)
         return None if found is None else found[0]
 
+    def awaited_keys(self, task_id: bytes) -> Sequence[bytes]:
+        """Return the keys of the events that would wake a parked task, such as subtasks' IDs."""
+        return self._store.parked.keys_of(task_id)
+
     def missed(self, view: TaskView, *, after: int) -> list[ProgressUpdate]:
         """Return the task's buffered progress updates that a watcher missed.
 
@@ -328,6 +333,7 @@ class TaskViews:
             title=task.title,
             context_id=task.context_id or task.id.hex(),
             updated_ms=task.finished_ms or task.created_ms,
+            stage=task.stage,
         )
 
 
@@ -359,5 +365,6 @@ def _view_sent(task: SentTask, store: TaskStore) -> TaskView:
         pool=task.pool,
         is_cancel_asked=task.cancel,
         origin_task=task.origin_task,
+        stage=task.stage,
         never_ran=task.ended_ms is not None and not task.answered and task.id in store.unsent,
     )

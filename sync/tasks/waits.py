@@ -3,7 +3,7 @@
 The phrase is sent as ordinary PROGRESS text, so every release can show it. See docs/spec/tasks.md.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from typing import Final
 
@@ -18,9 +18,19 @@ TOLD_AT_ONCE: Final = 32  # notices per batch, since each needs a signature
 
 
 class WaitNotices:
-    """Tells each task's sender why the task is waiting, whenever the reason changes."""
+    """Tells each task's sender why the task is waiting, whenever the reason changes.
 
-    def __init__(self, store: TaskStore, outbox: Outbox) -> None:
+    It also resends stages on a new link, because a stage would replace a notice that preceded it.
+    """
+
+    def __init__(
+        self,
+        store: TaskStore,
+        outbox: Outbox,
+        notify_if_held: Callable[[bytes, Moment], list[Effect]],
+    ) -> None:
+        self._notify_if_held = notify_if_held
+        self._stages_due: dict[bytes, None] = {}  # an ordered set of task IDs
         self._store = store
         self._outbox = outbox
         # By task: its sender and the last reason sent, or None if that may have been lost.
@@ -33,8 +43,10 @@ class WaitNotices:
         """
         changed = (
             task_id
-            for task_id in {**waits, **self._told}
-            if task_id not in waits or self._told.get(task_id, (b"", None))[1] != waits[task_id]
+            for task_id in {**waits, **self._told, **self._stages_due}
+            if task_id not in waits
+            or task_id in self._stages_due
+            or self._told.get(task_id, (b"", None))[1] != waits[task_id]
         )
         return list(islice(filter(self._can_tell, changed), TOLD_AT_ONCE))
 
@@ -54,13 +66,25 @@ class WaitNotices:
             self._told.pop(task_id, None)
             if wait is not None:
                 self._told[task_id] = task.peer, wait
-            update = messages.status_update(task_id.hex(), task.context_id, wait or "", now.wall_ms)
-            effects += self._outbox.send_progress(task.peer, task_id, update, now)
+            is_stage_due = task_id in self._stages_due
+            self._stages_due.pop(task_id, None)
+            texts = [task.stage] if is_stage_due else []
+            if wait is not None or not is_stage_due:
+                texts.append(wait or "")
+            for text in texts:
+                update = messages.status_update(task_id.hex(), task.context_id, text, now.wall_ms)
+                effects += self._outbox.send_progress(task.peer, task_id, update, now)
+            effects += self._notify_if_held(task_id, now)
         return effects
 
     def replaced(self, task_id: bytes) -> None:
         """Record that the agent's progress message replaced the notice of why its task waits."""
         self._told.pop(task_id, None)
+        self._stages_due.pop(task_id, None)
+
+    def resend_stages(self, peer: bytes) -> None:
+        """Arrange to send a reconnected `peer` the stages of its tasks, in case it missed them."""
+        self._stages_due |= dict.fromkeys(self._store.received.with_stage(peer))
 
     def link_up(self, peer: bytes) -> None:
         """Arrange to tell a reconnected `peer` again why its tasks are waiting.
@@ -74,5 +98,5 @@ class WaitNotices:
     def _can_tell(self, task_id: bytes) -> bool:
         peer = self._store.received.sender_of_unfinished(task_id)
         if peer is None:
-            self._told.pop(task_id, None)
+            self.replaced(task_id)
         return peer is not None and self._outbox.delivery.is_up(peer)

@@ -30,6 +30,7 @@ from sandbox.hostcall import (
     Parser,
     Ready,
     Run,
+    StepNote,
     decode,
     encode,
 )
@@ -55,6 +56,7 @@ frames: st.SearchStrategy[Frame] = st.one_of(
     st.builds(Ready, st.booleans(), texts),
     st.builds(Run, limits, texts),
     calls(),
+    st.builds(StepNote, u16, st.just("raised"), st.from_regex(r"\w{1,64}", fullmatch=True)),
     st.builds(Answer, u32, texts | st.builds(Fault, st.sampled_from(FaultCode), texts)),
     st.builds(GuestReturned, st.booleans(), texts, u64),
     st.builds(Faulted, st.sampled_from(FaultKind), texts),
@@ -156,3 +158,9 @@ def test_only_a_prompt_makes_the_node_buffer_more_than_a_megabyte(short: Frame) 
 def test_long_fault_reason_is_truncated_at_a_character_boundary() -> None:
     frame = decode(encode(Faulted(FaultKind.WORKER, "ü" * 5_000))[4:])
     assert frame == Faulted(FaultKind.WORKER, "ü" * 1_000)
+
+
+@pytest.mark.parametrize("body", [b"1 began send me money", b"01 began pay", b"1 undid pay", b""])
+def test_step_note_holds_only_a_name(body: bytes) -> None:
+    with pytest.raises(ProtocolBroken):
+        decode(bytes([FrameKind.STEP]) + body)

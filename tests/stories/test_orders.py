@@ -404,11 +404,22 @@ def test_ordinary_failure_names_the_steps_that_ran(shop):
     assert "salary" not in failed.task["why"]
 
 
-def test_order_that_is_cancelled_after_its_sql_is_in_doubt(shop):
+def test_order_that_is_cancelled_after_a_finished_step_names_it_and_has_no_doubt(shop):
     task = own(shop, order(shop, "withdrawn"))
     request_for(shop, "withdrawn")
     shop.node.must("task", "cancel", task.id)
-    assert failure(task).task["result"]["metadata"]["inDoubt"]
+    cancelled = failure(task)
+    assert type(cancelled) is NotCompleted
+    assert "not undone: run" in cancelled.task["why"]
+
+
+def test_order_that_is_cancelled_inside_its_second_step_is_in_doubt(shop):
+    task = own(shop, order(shop, "halfway", "committed"))
+    answer(shop, "halfway")
+    shop.site.wait_reached("halfway")
+    shop.node.must("task", "cancel", task.id)
+    assert type(failure(task)) is OutcomeUnknown
+    shop.site.open("halfway")
 
 
 @pytest.mark.parametrize("ending", ["reject", "throw", "str"])

@@ -832,7 +832,11 @@ def _set_ports(node: NodeContext, service: TaskService) -> None:
         node.mesh, node.secrets.redactor, now, node.labels.bits_of
     )
     node.ports.steps = StepAdapter(
-        node.mesh, cleaned=node.cleaned, cleaned_for_others=node.cleaned_for_others, clock=now
+        node.mesh,
+        node.tasks,
+        cleaned=node.cleaned,
+        cleaned_for_others=node.cleaned_for_others,
+        clock=now,
     )
     delegations = Delegations(node, node.ports.conversations)
     node.ports.delegations = service.delegations = delegations

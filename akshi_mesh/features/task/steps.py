@@ -13,6 +13,7 @@ from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import MalformedTask
 from sync.tasks.steps import RESUME, WorkStep
+from sync.tasks.store import TaskStore
 
 
 @dataclass(eq=False, repr=False)
@@ -24,6 +25,7 @@ class StepAdapter:
     """
 
     mesh: SyncEngine
+    store: TaskStore
     _: KW_ONLY
     cleaned: Callable[[str], str]  # redacts text that goes to the owner
     cleaned_for_others: Callable[[str], str]
@@ -44,6 +46,14 @@ class StepAdapter:
 
     def note_resumed(self, task: TaskRun, why: str) -> None:
         self._store(task, WorkStep(0, RESUME, why, "completed"))
+
+    @refuse_without_storage()
+    def keep_note(self, task: TaskRun, note: str) -> None:
+        stored = self.store.received.get(task.id)
+        # A replay finds the same steps again, one by one.
+        if stored is not None and not stored.steps_note.startswith(note):
+            with self.store.database.transaction():
+                self.store.received.set_steps_note(task.id, self.cleaned_for_others(note))
 
     @refuse_without_storage()
     def _store(self, task: TaskRun, step: WorkStep) -> int:

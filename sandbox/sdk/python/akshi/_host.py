@@ -43,6 +43,8 @@ class runtime:
     # Runs a block as the step with this number and state. It is None where steps are not recorded,
     # because replay already makes their bodies harmless.
     as_step: Callable[[int, SdkState], AbstractContextManager[None]] | None = None
+    # Runs a block as the step with this name, which tier 1 reports for the audit log.
+    noted_step: Callable[[str], AbstractContextManager[object]] = nullcontext
 
     @staticmethod
     def is_in_step() -> bool:

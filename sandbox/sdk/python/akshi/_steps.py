@@ -148,7 +148,10 @@ class _Step:
         as_step = runtime.as_step
         token = _is_in_step.set(True)
         try:
-            with as_step(self._number, self._state) if as_step and self._state else nullcontext():
+            with (
+                runtime.noted_step(self._key.partition(" ")[0]),
+                as_step(self._number, self._state) if as_step and self._state else nullcontext(),
+            ):
                 yield
         except Exception as error:
             self._failed(error)

@@ -21,6 +21,7 @@ def recorded(**fields):
     mesh = SimpleNamespace(tasks=bob.tasks, me=bob.me, transaction=nullcontext, after_commit=id)
     port = StepAdapter(
         mesh,
+        None,
         cleaned=str,
         cleaned_for_others=lambda text: text.replace("open sesame", "[redacted]"),
         clock=lambda: bob.clock.now,

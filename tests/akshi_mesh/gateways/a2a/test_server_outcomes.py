@@ -116,3 +116,11 @@ def test_order_that_times_out_while_the_server_has_it_is_unknown(node):
     task = client.call(task_operations.send, "self/remote", "hang", expires_s=10)
     ended = client.call(task_operations.wait, task["id"], wait_s=world.WAIT_S)
     assert (ended["outcome"], ended["result"]["metadata"]["inDoubt"]) == ("unknown", True)
+
+
+def test_order_that_is_cancelled_while_the_server_has_it_is_unknown(node):
+    task = node.process.client.send("self/remote", "hang again")
+    world.wait_until(lambda: node.ask("self/remote", "count hang again")["text"] == "1", "order")
+    task.cancel()
+    ended = node.process.client.call(task_operations.wait, task.id, wait_s=world.WAIT_S)
+    assert (ended["state"], ended["outcome"]) == ("TASK_STATE_CANCELED", "unknown")
