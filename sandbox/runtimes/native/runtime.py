@@ -1,7 +1,9 @@
 """The runtime for tiers 2 and 3, which runs unmodified native programs in a jail."""
 
+import hashlib
+import secrets
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn
@@ -50,6 +52,7 @@ class NativeRuntime:
     code: RunnerCodePort | None = None  # for agents that use the runner
     requires_microvm: bool = False
     warm_memory_mb: int | None = None  # their memory budget; defaults to half of the machine's
+    hash_key: bytes = field(default_factory=secrets.token_bytes)  # a node's survives restarts
 
     def __post_init__(self) -> None:
         self._jailer = Jailer(tuple(self.command), tuple(self.hidden), self.lines, self.on_card)
@@ -80,6 +83,8 @@ class NativeRuntime:
             return self.image_of(agent, await self.code.copy(agent))
         folder = ProgramFolder(Path(agent.source))
         program = folder.program(agent.command[0])
+        # A coding agent runs other people's tests, which should see a random seed as usual.
+        variables = {} if agent.protocol == "acp" else self._hash_seed(agent)
         return NativeImage(
             agent.name,
             await self.cid(agent),
@@ -94,7 +99,7 @@ class NativeRuntime:
             credentials=await trio.to_thread.run_sync(folder.credentials),
             has_workers=agent.keeps_slots,
             capabilities=agent.used_capabilities,
-            environment=agent.environment,
+            environment=(*variables.items(), *agent.environment),
             scratch_bytes=agent.scratch_mb << 20,
             speaks_acp=agent.protocol == "acp",
             readable=agent.read,
@@ -110,6 +115,7 @@ class NativeRuntime:
             self.runners = RunnerPool(self._processes, self._jailer, budget_mb << 20)
         variables = thread_counts(agent.memory_mb << 20, agent.workers)
         variables["PYTHONFAULTHANDLER"] = "1"  # logs where a library crashed
+        variables |= self._hash_seed(agent)
         image = NativeImage(
             agent.name,
             code.cid,
@@ -129,6 +135,15 @@ class NativeRuntime:
             return image
         group = RunnerGroup(self.runners, agent, image, partial(self.code.wait_installed, code))
         return replace(image, processes=group)
+
+    def _hash_seed(self, agent: AgentSpec) -> dict[str, str]:
+        """Return the variable that makes a set of strings iterate alike in each run of a task.
+
+        A process cannot change its seed, so all tasks of an agent share one. It is secret, because
+        a sender who knew it could fill a dict with colliding keys.
+        """
+        digest = hashlib.blake2b(agent.name.encode(), key=self.hash_key, digest_size=4).digest()
+        return {"PYTHONHASHSEED": str(int.from_bytes(digest) or 1)}  # 0 would turn the key off
 
     def _current_cid(self, agent: AgentSpec) -> str:
         """Return the content ID of an agent's files. This blocks, so call it in a thread.

@@ -267,7 +267,9 @@ async def test_program_finds_no_credential_in_environment_or_files(
         )
     )
     computed = ("PATH", "NODE_OPTIONS", *thread_counts(0))
-    names = sorted([*computed, *ENVIRONMENT, *Endpoints(spec(), tuple).environment])
+    names = sorted(
+        ["PYTHONHASHSEED", *computed, *ENVIRONMENT, *Endpoints(spec(), tuple).environment]
+    )
     assert await clerk.run() == AttemptCompleted(f'[{{"text":"{names} none-needed\\n\'\' False"}}]')
 
 

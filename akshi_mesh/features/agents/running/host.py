@@ -74,6 +74,7 @@ from sync.tasks.running import Recordings
 log = structlog.get_logger()
 
 CACHE_KEY = b"akshi-mesh aot 1"
+HASH_SEED_KEY = b"akshi-mesh hash seed 1"
 
 
 class TaskPermissions(PermissionsPort, Protocol):
@@ -362,6 +363,7 @@ class AgentHost:
             warm_memory_mb=node.config.sandbox.warm_memory_mb,
             microvms=MicrovmHost(shared, allow_emulation=node.config.sandbox.allow_emulation),
             lines=self._log,
+            hash_key=hashlib.blake2b(HASH_SEED_KEY, key=node.key.seed, digest_size=32).digest(),
             hidden=[str(node.home.path)],
             routes=lambda: node.models.names,
             traits=lambda agent, name: node.models.traits(agent, name),
