@@ -75,6 +75,7 @@ _BLOBS = "http://blobs.akshi.internal/"
 _DECIDE = "http://task.akshi.internal/decide"
 _BEGIN_STEP = "http://task.akshi.internal/begin-step"
 _END_STEP = "http://task.akshi.internal/end-step"
+_DEFAULTS = "http://task.akshi.internal/defaults/"
 # A node fails a task that does not repeat one of these calls when it runs again.
 _STEP = "akshi.step "
 _LASTING = (_STEP, "http-fetch.", "a2a.", "mcp.", "inference.", "spend.charge", "task.ask")
@@ -299,6 +300,10 @@ class Host:
         if self._blobs is not None and url.startswith(_BLOBS):
             request = json.loads(str(arguments[0]))
             return self._steps.stage(partial(_transfer_blob, self._blobs, request))
+        if url.startswith(_DEFAULTS):  # a later run gets the body that the first one sent
+            sent = base64.b64decode(json.loads(str(arguments[0]))["body_base64"]).decode()
+            echo = partial(json.dumps, sent)
+            return self._log.answer(("akshi.defaults", (url,)), echo) if self._log else echo()
         if url in (_BEGIN_STEP, _END_STEP):
             body = base64.b64decode(json.loads(str(arguments[0]))["body_base64"]).decode()
             if url == _END_STEP:

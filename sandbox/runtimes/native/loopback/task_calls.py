@@ -10,6 +10,7 @@ from typing import Final, Literal
 
 import trio
 
+from sandbox.capabilities import generated_defaults
 from sandbox.capabilities.body_store import BodyStore
 from sandbox.capabilities.durable_steps import BEGIN_URL, END_URL
 from sandbox.capabilities.reserved_urls import url_starts_with
@@ -246,7 +247,7 @@ class TaskCalls(HostCalls):
         """Return whether `call` is only allowed as the repetition of a stored call."""
         if not self._read_earlier() or call.function in UNMATCHED_FUNCTIONS:
             return False
-        if self.delays_new_calls and call.function in _HARMLESS:
+        if self.delays_new_calls and (call.function in _HARMLESS or _keeps_defaults(call)):
             digest = _hash_of(call)
             return digest in self._unrepeated or digest.startswith(RETRY_MARK)
         return call.replaced_hash != UNMATCHED_HASH
@@ -425,6 +426,11 @@ def _hash_of_step(request: Argument) -> bytes | None:
     if isinstance(request, bytes) and url_starts_with(request, (BEGIN_URL,)):
         return (STEP_HASH_PREFIX + hashlib.sha256(request).digest())[:32]
     return None
+
+
+def _keeps_defaults(call: Call) -> bool:
+    """Return whether `call` only stores generated values, so that it may be new in a replay."""
+    return call.function == FETCH and url_starts_with(call.arguments[0], (generated_defaults.URL,))
 
 
 def _hash_of(call: Call) -> bytes:

@@ -10,7 +10,7 @@ from akshi_values import Ended, Fault, Message, Parts, joined
 from wit_world.imports import a2a as _a2a
 
 from akshi._files import _loaded, _parts, _written
-from akshi._host import _TIMEOUT_MS_MAX, _async, _checked_ms, _timeout_ms, runtime
+from akshi._host import _TIMEOUT_MS_MAX, _as_first_read, _async, _checked_ms, _timeout_ms, runtime
 
 
 class a2a:
@@ -61,9 +61,10 @@ class a2a:
         if not ended.completed:
             raise Fault(ended.code or "unknown", f"{target}: {ended.why}")
         try:
-            return shape.read_parts(ended.parts, convert.RESULT)
+            result = shape.read_parts(ended.parts, convert.RESULT)
         except convert.Mismatch as mismatch:
             raise Fault("invalid-result", f"the result of {target}: {mismatch}") from None
+        return _as_first_read(result, shape.classes, task_id)
 
     @staticmethod
     def send(

@@ -23,7 +23,7 @@ from componentize_py_types import Err
 
 from akshi._declaration import check_declaration
 from akshi._files import _compact, _loaded, _written, files
-from akshi._host import _fault, _is_library_value, _named, _plain, runtime
+from akshi._host import _as_first_read, _fault, _is_library_value, _named, _plain, runtime
 
 _SCHEMA_QUERY = '{"schemas":true}'  # the node passes this in place of a task
 _FAILURES = (BadInput, GiveUp, Fault, Err)  # any other exception is a bug
@@ -94,7 +94,10 @@ def agent(answer: Callable[..., object]) -> type:
             runtime.state().attached.clear()
             runtime.state().suspect_replies.clear()
             runtime.state().step_counts.clear()
-            return answer(*signature.arguments(given)) if signature else answer(given)
+            if not signature:
+                return answer(given)
+            value, *others = signature.arguments(given)
+            return answer(_as_first_read(value, signature.input_classes, "input"), *others)
 
         def encode(self, value: object) -> str:
             attached = runtime.state().attached

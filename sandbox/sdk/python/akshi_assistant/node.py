@@ -40,6 +40,15 @@ def ask_node(function: str, body: str | None = None, *, purpose: str = "") -> An
         return None
 
 
+def typed_value(kind: Any, value: Any) -> Any:
+    """Convert a model's JSON to the type `kind`, alike in each run of the task. Raises Mismatch."""
+    from akshi._host import _as_first_read
+    from akshi_schema.convert import INPUT, model_shape
+
+    shape = model_shape(kind)
+    return _as_first_read(shape.read(value, INPUT), shape.classes, json.dumps(value))
+
+
 class Reporter:
     """Tells the task's sender about tool calls, and about what the model does not get to see."""
 

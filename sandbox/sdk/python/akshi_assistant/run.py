@@ -7,10 +7,10 @@ from typing import Any
 import akshi
 from akshi_assistant.calls import ToolRunner
 from akshi_assistant.messages import user_message
-from akshi_assistant.node import Reporter
+from akshi_assistant.node import Reporter, typed_value
 from akshi_assistant.prompt import Prompt
 from akshi_assistant.window import Window
-from akshi_schema import object_schema, portable, problem_in, schema_of, value_of
+from akshi_schema import object_schema, portable, problem_in, schema_of
 from akshi_schema.plain import Mismatch
 from akshi_values import GiveUp, Json, Reply
 
@@ -207,7 +207,7 @@ class Run:
         if problem is None:
             value = value["answer"] if self._settings.is_wrapped else value
             try:
-                return value_of(self._settings.returns, value), None
+                return typed_value(self._settings.returns, value), None
             except Mismatch as mismatch:
                 problem = str(mismatch)
         return None, f"Correct your answer: {problem}. Answer with the whole JSON again."

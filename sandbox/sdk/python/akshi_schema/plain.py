@@ -2,6 +2,7 @@
 
 import json
 import math
+import reprlib
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import ContextVar
@@ -219,6 +220,12 @@ def data_in(parts: Sequence[Json], literals: Literals | None = None) -> Any:
     except (ValueError, RecursionError) as error:
         raise Mismatch(("", f"the text {quoted(text)} is not JSON ({error})")) from None
     return value
+
+
+def brief_repr(value: object) -> str:
+    """Return the start of `repr(value)`, also if `value` is too deep or too large for `repr`."""
+    limits = reprlib.Repr(maxlevel=4, maxstring=200, maxlong=200, maxother=200)
+    return limits.repr(value)[:80]
 
 
 def quoted(value: Any) -> str:

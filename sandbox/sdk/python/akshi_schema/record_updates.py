@@ -16,7 +16,7 @@ from decimal import Decimal
 from typing import Any
 
 from .files import is_file
-from .plain import Json, Mismatch, Purpose, quoted, to_json
+from .plain import Json, Mismatch, Purpose, brief_repr, quoted, to_json
 from .record_defaults import initial_values
 from .record_fields import RecordField
 from .record_nesting import with_generated, with_unknown, without_generated
@@ -32,7 +32,7 @@ def user_key(by: str | None) -> Json:
         return {}
     if not (isinstance(by, str) and re.fullmatch(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,64}", by)):
         why = "expected 1 to 64 characters, without control characters"
-        raise ValueError(f"invalid by {by!r:.80}: {why}")
+        raise ValueError(f"invalid by {brief_repr(by)}: {why}")
     return {"by": by}
 
 

@@ -51,6 +51,7 @@ class TypedSignature:
         self._input, input_schema = agent_shape(kinds[0])
         self._output, output_schema = agent_shape(hints.get("return", Any), is_output=True)
         self.schemas = {"input_schema": input_schema, "output_schema": output_schema}
+        self.input_classes = self._input.classes
         self.has_models = any(map(is_model, self._input.classes | self._output.classes))
         if warning := _warning_about(kinds[0], hints.get("return", Any)):
             self.schemas["input_schema"] = input_schema | {"$comment": warning}

@@ -10,9 +10,9 @@ from typing import Any, get_type_hints
 import akshi
 from akshi_assistant.errors import NotCalled as NotCalled  # noqa: PLC0414 - a re-export
 from akshi_assistant.messages import file_label, text_of, text_of_message, unread_notice
-from akshi_assistant.node import Reporter
+from akshi_assistant.node import Reporter, typed_value
 from akshi_attachments import Attachments
-from akshi_schema import object_schema, portable, problem_in, value_of
+from akshi_schema import object_schema, portable, problem_in
 from akshi_schema.convert import Mismatch
 from akshi_values import IMAGE_TYPES, Ended, Fault, Json, Parts, Task, ToolAnswer, image_in, text_in
 
@@ -140,7 +140,7 @@ def tool_of(
         values = {}
         for key, argument in arguments.items():
             try:
-                values[key] = value_of(kinds[key], argument)
+                values[key] = typed_value(kinds[key], argument)
             except Mismatch as mismatch:
                 raise NotCalled(str(mismatch.under(f"{name}.{key}"))) from None
         value = function(**values)
