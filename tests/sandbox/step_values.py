@@ -63,7 +63,7 @@ class Opaque:
 def _moment(chance):
     zones = [None, UTC, ZoneInfo("Europe/Berlin"), timezone(timedelta(hours=5.5), "IST")]
     # The clocks go back on this night, so `fold` decides the offset.
-    return datetime(2026, 10, 25, 2, 30, 0, chance.randrange(10**6)).replace(  # noqa: DTZ001
+    return datetime(2026, 10, 25, 2, 30, 0, chance.randrange(10**6)).replace(
         tzinfo=chance.choice(zones), fold=chance.randrange(2)
     )
 

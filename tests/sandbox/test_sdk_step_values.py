@@ -235,7 +235,10 @@ def test_error_about_a_huge_value_quotes_only_its_start(akshi, value):
 
 
 def unnamed(function):
-    return lambda *arguments: function(*arguments)
+    def wrapper():
+        return function()
+
+    return wrapper
 
 
 class Counted:

@@ -33,6 +33,9 @@ def refusal(function, *arguments):
     except (TypeError, akshi.StepFailed) as refused:
         return str(refused)
 
+def numbers(count):
+    return list(range(count))
+
 def depth_of(value):
     return 1 + depth_of(value[0]) if value else 0
 
@@ -44,6 +47,7 @@ def answer(order: Order) -> dict:
         "names": list({f"name {number}" for number in range(30)}),
         "checked": step_values.check(range(order.seeds)),
         "depth": depth_of(akshi.step(step_values.nested, 190)),
+        "sum": sum(akshi.step(numbers, 80_000)),
         "refusals": [
             refusal(depth_of, deep),
             refusal(step_values.nested, 50_000),
@@ -103,6 +107,7 @@ def test_generated_values_come_back_whole(results, tier):
     assert wrong == []
     assert refused < 10
     assert results[tier]["depth"] == 190
+    assert results[tier]["sum"] == sum(range(80_000))
 
 
 @pytest.mark.parametrize("tier", [1, 2])

@@ -224,8 +224,9 @@ def _may_be_stored(cls: type) -> bool:
         or isinstance(cls, ABCMeta)
         or issubclass(cls, Enum | Mapping)
         or cls.__module__.startswith(_VAGUE_MODULES)
-        # Such a class only describes a model's field, whose value has another class.
+        # Such a class only describes a model's field, whose value may have another class.
         or hasattr(cls, "__get_validators__")
+        or hasattr(cls, "__get_pydantic_core_schema__")
         or is_text_class(cls)
         or is_named_tuple(cls)
         or has_state(cls)

@@ -62,10 +62,6 @@ class Unstorable(TypeError):
         return f"{path}{more}: {self.args[0]}" if path else str(self.args[0])
 
 
-class _TooLarge(ValueError):
-    pass
-
-
 def stored(value: object, name: str = "result", bytes_max: int = RESULT_BYTES_MAX) -> Json:
     """Return the JSON for `rebuilt`. Raises TypeError or ValueError, which calls the value `name`.
 
@@ -150,7 +146,7 @@ class _Encoder:
     def _count(self, size_bytes: int) -> None:
         self._bytes += size_bytes
         if self._bytes > self._bytes_max:
-            raise _TooLarge(f"it exceeds {self._bytes_max >> 10} KiB")
+            raise ValueError(f"it exceeds {self._bytes_max >> 10} KiB")
 
     def _value(self, value: Any, depth: int) -> Any:
         cls = type(value)
