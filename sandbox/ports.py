@@ -86,6 +86,7 @@ class TaskRun:
             HTTP request bodies over 512 KiB being refused.
         is_attended: The owner sent the message from a chat that shows confirmations, on this node
             or an unrestricted full device.
+        lock_ms: How long an attempt may hold the agent's database lock, or None for no limit.
     """
 
     id: bytes
@@ -99,6 +100,7 @@ class TaskRun:
     principal: str = ""
     allows_large_uploads: bool = True
     is_attended: bool = False
+    lock_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -60,6 +60,7 @@ from sync.support import (
     SCHEMA,
     UNNAMED_RELEASE,
     Announces,
+    Feature,
     PeerSupport,
     WriteFailure,
     is_before,
@@ -67,6 +68,7 @@ from sync.support import (
 )
 from sync.tasks import events as task_events
 from sync.tasks.engine import TaskEngine
+from sync.tasks.lifetime import has_mark
 from sync.tasks.mail import needs_link
 from sync.tasks.messages import clock_ahead
 
@@ -185,6 +187,9 @@ class SyncEngine:
         self.journals = journals
         database.create([SCHEMA])
         self.support = PeerSupport(database, me=me)
+        tasks.lifetimes.peer_lacks_support.fill(
+            partial(self.support.lacks, feature=Feature.TASK_EXTENSION)
+        )
         # Returns True to drop a verified envelope for now, as if it had been lost (ADR 0028). It is
         # called for cancellations and for envelopes that may refer to a blob.
         self.defer_until_blobs_arrive: Hook[[bytes, envelope.Envelope], bool] = Hook(
@@ -542,7 +547,7 @@ class SyncEngine:
 
     def _envelope(
         self, peer: bytes, data: bytes, unopened: envelope.Unopened, now: Moment, high_ms: int
-    ) -> Sequence[task_events.EnvelopeArrived | task_events.EnvelopeFromFuture]:
+    ) -> Sequence[task_events.Event]:
         kind, author = unopened.header
         if kind not in _DIRECT or author != peer:
             raise Malformed(
@@ -550,14 +555,13 @@ class SyncEngine:
                 f"the peer sent a {kind.value} from another author, or of a kind that is not "
                 "sent directly between nodes",
             )
+        opening = partial(envelope.open_envelope, unopened, network=self._network, me=self.me)
         try:
-            opened = envelope.open_envelope(
-                unopened,
-                network=self._network,
-                me=self.me,
-                now_ms=now.wall_ms,
-                clock_high_ms=high_ms,
-            )
+            opened = opening(now_ms=now.wall_ms, clock_high_ms=high_ms)
+        except Expired as late:
+            if kind is Kind.TASK and has_mark(opened := opening(now_ms=late.expires_ms - 1)):
+                return (task_events.ExpiredCopyArrived(opened),)
+            raise
         except FromTheFuture as early:
             if kind is Kind.RECEIPT:
                 self.clocks.heard(peer, early.issued_ms)

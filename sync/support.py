@@ -45,6 +45,8 @@ class Feature(Enum):
         ability: A phrase for error messages that completes "the peer cannot ...".
     """
 
+    TASK_EXTENSION = ("task-extension", "let a task wait beyond its signed expiry")
+
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name
         self.ability = ability

@@ -261,7 +261,7 @@ class WorkerLease:
                 if not given.is_set():
                     self.waits()
                     await context.waited(given.wait())
-        context.has_turn = True
+        context.took_turn()
         self.turn.on_wanted = self._changed.notify
 
     async def wait_alone(self) -> None:

@@ -363,6 +363,9 @@ class WorkerSession[AnswererT: CallAnswerer]:
                 context = self.attempt.agent_context
                 if self.attempt.task.expires_ms <= context.host_context.wall_ms():
                     return AttemptFailed("timeout", "the task expired before it had a result")
+                if self.attempt.context.lock_ends_s <= trio.current_time():
+                    why = "the task expired while it held the lock on its agent's database"
+                    return AttemptFailed("timeout", f"{why}; wait before you use the database")
                 why = f"no result and no progress within {context.spec.wall_clock_s:g} s"
                 return AttemptFailed("timeout", f"{why}; raise wall_clock_s in [agents.limits]")
 

@@ -23,6 +23,7 @@ from typing import assert_never
 from identity.envelope import Author, Envelope, Kind, own_payload
 from sync.clock import Boot, ClockStep, Moment, is_correction
 from sync.errors import MalformedTask
+from sync.hook import Hook
 from sync.messages import InTransit, LinkDown, LinkRoom, LinkUp, Randomness
 from sync.tasks import messages
 from sync.tasks.conversations import account_of_client
@@ -37,6 +38,7 @@ from sync.tasks.events import (
     EnvelopeArrived,
     EnvelopeFromFuture,
     Event,
+    ExpiredCopyArrived,
     LinkFull,
     MailRead,
     PeerHello,
@@ -55,6 +57,7 @@ from sync.tasks.events import (
     TrustLost,
 )
 from sync.tasks.label_bits import LabelBits
+from sync.tasks.lifetime import Lifetimes
 from sync.tasks.messages import CLOCK_AHEAD, Disposition, ReceiptBody
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.pools import OrderQueue
@@ -116,11 +119,15 @@ class TaskEngine:
         self._outbox = outbox = Outbox(store, author, limits, random, observer or TaskObserver())
         self.mail = outbox.mail
         self.seal_receipt = outbox.seal_receipt
-        self._sender = TaskSender(store, author, outbox, clock, limits)
+        self.lifetimes = lifetimes = Lifetimes(store)
+        # Called inside the transaction of a `TrustLost` event. It must not write.
+        self.on_trust_lost: Hook[[], None] = Hook(lambda: None)
+        self._sender = TaskSender(store, author, outbox, clock, limits, lifetimes=lifetimes)
         self.receiver = TaskReceiver(
             *(store, policy, outbox, clock, limits),
             me=author.public_key,
             mac=author.mac,
+            lifetimes=lifetimes,
             cancel_made_by=self._sender.cancel_made_by,
         )
         self.placing = self._sender.placing
@@ -161,6 +168,7 @@ class TaskEngine:
         self._clock.load()
         self._outbox.load()
         self._sender.load()
+        self.lifetimes.forget_support()
         self._sweep_at = now.mono_s
         effects = self.receiver.load(now)
         for peer in self._outbox.delivery.up():
@@ -213,8 +221,8 @@ class TaskEngine:
                 return self._text_written(event, now)
             case LinkUp() | LinkDown() | LinkFull() | LinkRoom():
                 return self._link_changed(event, now)
-            case PeerHello() | TaskPosted() | MailRead():
-                return self._hello_or_mail(event, now)
+            case PeerHello() | ExpiredCopyArrived() | TaskPosted() | MailRead():
+                return self._catch_up(event, now)
             case AgentReady(agent):
                 return self.receiver.agent_ready(agent, now)
             case AgentStopped(agent):
@@ -224,6 +232,7 @@ class TaskEngine:
                 return self.receiver.agent_removed(agent, why, now)
             case TrustLost(peer, is_final):
                 self._sweep_at = min(self._sweep_at, now.mono_s + _FREE_PAUSE_S)
+                self.on_trust_lost()
                 return self.receiver.trust_lost(peer, now, is_final=is_final)
             case RightsChanged(peer):
                 return self.receiver.rights_changed(peer, now)
@@ -488,9 +497,15 @@ class TaskEngine:
             case _:
                 assert_never(event)
 
-    def _hello_or_mail(self, event: PeerHello | TaskPosted | MailRead, now: Moment) -> list[Effect]:
+    def _catch_up(
+        self, event: PeerHello | ExpiredCopyArrived | TaskPosted | MailRead, now: Moment
+    ) -> list[Effect]:
+        """Handle what arrives after this node or a peer has been away."""
         match event:
+            case ExpiredCopyArrived(envelope):
+                return self.receiver.expired_copy(envelope, now)
             case PeerHello(peer, epoch):
+                self.lifetimes.forget_support()
                 if self.mail.serves(peer) and self._store.peer(peer).epoch != epoch:
                     self.mail.peer_restarted(peer)
                 return self._sender.hello(peer, epoch, now)

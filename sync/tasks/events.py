@@ -55,6 +55,13 @@ class TaskPosted:
 
 
 @dataclass(frozen=True, slots=True)
+class ExpiredCopyArrived:
+    """A verified task arrived on a link after its signed expiry, which it may have outlived."""
+
+    envelope: Envelope
+
+
+@dataclass(frozen=True, slots=True)
 class MailRead:
     """This node has read its whole mailbox on the broker, so the tasks found there may start."""
 
@@ -193,6 +200,7 @@ Event = (
     | EnvelopeArrived
     | EnvelopeFromFuture
     | TaskPosted
+    | ExpiredCopyArrived
     | MailRead
     | AttemptEnded
     | EndFound
@@ -242,6 +250,7 @@ class StartAttempt(NamedTuple):
     received_ms: int = 0
     begun_by: bytes | None = None  # set if the task continues another device's conversation
     is_attended: bool = False  # `peer` claims that its user is looking at the chat
+    lock_ms: int | None = None  # how long it may hold the agent's database lock; None for no limit
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,9 +309,9 @@ class TaskLimits:
     # At the sender.
     outbox_rows_max: int = 10_000  # per peer; then SubmitRefused
     outbox_bytes_max: int = 64 * 1024 * 1024  # per peer; then SubmitRefused
-    life_ms: int = DAY_MS  # the default task lifetime
+    life_ms: int = DAY_MS  # the default signed expiry, by which a task must begin
     mail_life_ms: int = 7 * DAY_MS  # the default for mail; a peer may sleep all weekend
-    life_ms_max: int = 30 * DAY_MS  # longer lifetimes are refused
+    life_ms_max: int = 30 * DAY_MS  # how long a task may wait; longer lifetimes are refused
     result_grace_ms: int = 3600 * 1000  # after expiry; then the result is reported as unknown
     # Retention of finished tasks, which `task get` can show until they are deleted.
     finished_kept_ms: int = 7 * DAY_MS

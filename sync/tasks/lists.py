@@ -8,7 +8,7 @@ number of rows, and the caller yields to the event loop between pages.
 import json
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from identity.envelope import ID_BYTES
 from identity.keys import PUBLIC_KEY_BYTES
@@ -85,6 +85,15 @@ class Wanted:
         """Return the SQL parameters for the `_WANTED` clause."""
         window = (below, below - WINDOW_ROWS)
         return (*window, self.before_ms, self.agent, self.text.lower(), self.state, limit)
+
+
+class AwaitedTask(NamedTuple):
+    """An unfinished sent task."""
+
+    id: bytes
+    is_for_pool: bool
+    is_subtask: bool
+    extended_from_ms: int | None  # from when it outlives its signed expiry; None for never
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,10 +195,14 @@ class TaskLists:
         sql = f"SELECT DISTINCT peer FROM {_OPEN_SENT} AND length(peer) = ?"
         return [peer for (peer,) in self._database.rows(sql, (PUBLIC_KEY_BYTES,))]
 
-    def awaited_from(self, peer: bytes, *, only_of_pools: bool) -> list[bytes]:
-        """Return the IDs of the unfinished tasks that were sent to the node `peer`."""
-        sql = f"SELECT id FROM {_OPEN_SENT} AND peer = ? AND (NOT ? OR pool IS NOT NULL)"
-        return [task_id for (task_id,) in self._database.rows(sql, (peer, only_of_pools))]
+    def awaited_from(self, peer: bytes) -> list[AwaitedTask]:
+        """Return the unfinished tasks that were sent to the node `peer`."""
+        sql = (
+            "SELECT id, pool IS NOT NULL, origin_task IS NOT NULL, CASE"
+            " WHEN extends_to_ms > expires_ms THEN expires_ms WHEN extends_to_ms THEN 0 END"
+            f" FROM {_OPEN_SENT} AND peer = ?"
+        )
+        return list(map(AwaitedTask._make, self._database.rows(sql, (peer,))))
 
     def pool_backlogs(self) -> dict[bytes, tuple[int, int, int | None]]:
         """Return each pool's (assigned tasks, waiting tasks, time of the oldest waiting one)."""

@@ -99,7 +99,7 @@ class _QuestionSide:
             raise SubmitRefused(f"the {kind.value} is too large: it has {too_long}")
         if question.outbox is not None:
             self._outbox.drop(task.peer, question.outbox)
-        until_ms = task.expires_ms + self._limits.result_grace_ms
+        until_ms = task.latest_expiry_ms + self._limits.result_grace_ms
         row, effects = self._outbox.put(
             kind, body, peer=task.peer, now=now, until_ms=until_ms, about=task.id
         )

@@ -38,6 +38,7 @@ from sync.tasks.events import (
     TaskRefusal,
 )
 from sync.tasks.label_bits import LabelBits, bits_in, with_bits
+from sync.tasks.lifetime import ARRIVED_LATE, Lifetimes, lock_limit_ms, without_mark
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
     CANCEL_BODY,
@@ -92,6 +93,7 @@ class TaskReceiver:
         *,
         me: bytes,
         mac: Callable[[bytes], bytes],
+        lifetimes: Lifetimes,
         cancel_made_by: Callable[[bytes, Moment], list[Effect]],
     ) -> None:
         # Hooks for pools. `why_not_free` returns why an agent declines a peer's reassignable task,
@@ -106,6 +108,7 @@ class TaskReceiver:
         self._outbox = outbox
         self._clock = clock
         self._limits = limits
+        self._lifetimes = lifetimes
         self.devices = OwnDevices(store.conversations, me=me)
         self.asking = Asking(store, outbox, limits, policy, self.devices)
         self.previews = OutgoingPreviews(outbox)
@@ -170,7 +173,7 @@ class TaskReceiver:
 
     def task(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Handle a new or retransmitted task envelope."""
-        offer = _Offer.of(envelope)
+        offer = _Offer.of(envelope, self._limits)
         # Look for a duplicate before checking limits or permissions. A retransmission must get the
         # original decision, or the sender could be told that a task that ran was refused.
         known = self._store.received.get(envelope.id)
@@ -190,7 +193,10 @@ class TaskReceiver:
         # The sending side of this node remembers the IDs of its own tasks.
         keeps_id = envelope.author != self._me and offer.is_id_chosen
         named = (offer.body.message_id, agent, envelope.author)
-        if keeps_id and self._used_ids.has(*named):
+        # A parent can outlive the row of its subtask. See `UsedIds.keep_if_subtask`.
+        has_purged = self._store.peer(envelope.author).purged_through_ms > 0
+        may_be_old_subtask = is_of_agents and has_purged and envelope.author != self._me
+        if (keeps_id or may_be_old_subtask) and self._used_ids.has(*named):
             result = messages.result_task(offer.task_id.hex(), offer.context_id, _GONE, now.wall_ms)
             return self._answer_without_running(offer, result, _GONE.why, now)
         row = offer.row(now)
@@ -215,14 +221,21 @@ class TaskReceiver:
             return self.notify_if_held(row.id, now)
         return self._fill_slots(agent, now)
 
+    def expired_copy(self, envelope: Envelope, now: Moment) -> list[Effect]:
+        """Tell a sender whether this node still has a task that may outlive its signed expiry."""
+        if (known := self._store.received.get(envelope.id)) is not None:
+            return self._answer_repeat(known, envelope.id, now)
+        self._acknowledge(envelope, Disposition.UNKNOWN, "", now)
+        return [TaskRefusal(envelope.author, ARRIVED_LATE)]
+
     def posted_task(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Handle a task that arrived through this node's mailbox on a broker.
 
         If the task has expired, the sender is still told whether it ran. The exception is an
         unknown expired task that is old enough for its record to have been deleted, or whose sender
-        is over its quota: that task is ignored.
+        is over its quota: that task gets no result.
         """
-        offer = _Offer.of(envelope)
+        offer = _Offer.of(envelope, self._limits)
         peer = envelope.author
         if self._store.received.get(envelope.id) or self._store.received.get(offer.task_id):
             return self.task(envelope, now)
@@ -233,9 +246,9 @@ class TaskReceiver:
         # If rows this old were purged, the task may already have run, so do not report a rejection.
         is_forgotten = row.expires_ms <= self._store.peer(peer).purged_through_ms
         if is_forgotten or self._why_over_quota(peer, share=SHARE_OF_AGENTS):
-            return []
+            return self.expired_copy(envelope, now) if offer.extends_to_ms else []
         self._add(row, envelope, now)
-        return self._finish(row, NeverStarted("expired", "expired before it arrived"), now)
+        return self._finish(row, NeverStarted("expired", ARRIVED_LATE), now)
 
     def mail_read(self, now: Moment) -> list[Effect]:
         """Start the tasks that arrived through the broker, now that the whole mailbox is read."""
@@ -461,8 +474,10 @@ class TaskReceiver:
         agents = self._maybe_expired
         self._maybe_expired = set()
         effects = self._restart_queues(agents, now)  # the clock may have been corrected
-        for task in self._listed(self._store.received.overdue(self._clock.settled_ms(now))):
-            if task.id not in self._running:
+        clock_ms = self._clock.settled_ms(now)
+        for overdue in self._listed(self._store.received.overdue(clock_ms)):
+            task = self._extended(overdue, now)
+            if task.expires_ms <= clock_ms and task.id not in self._running:
                 effects += self._expire(task, now)
         return effects
 
@@ -474,10 +489,12 @@ class TaskReceiver:
         self._clock.ms(now, exact=True)
         clock_ms = self._clock.settled_ms(now)
         purged = self._store.received.purge(clock_ms, self._clock.since_boot(now), _PURGE_ROWS)
-        for peer, (rows, size, through_ms) in purged.items():
+        for task in purged:
             self._started_rows.clear()  # SQLite reuses the numbers of deleted rows
-            self._store.raise_purged(peer, through_ms)
-            self._store.count(peer, received=-rows, kept_bytes=-size)
+            self._store.raise_purged(task.peer, task.expires_ms)
+            self._store.count(task.peer, received=-1, kept_bytes=-task.result_bytes)
+            if task.extends_to_ms and task.peer != self._me:
+                self._used_ids.keep_if_subtask(task, sponsor=self._sponsor(task.peer))
         overdue = self._store.outbox.overdue(clock_ms, _PURGE_ROWS)
         for outgoing in overdue:
             self._outbox.drop(outgoing.peer, outgoing.number)
@@ -488,7 +505,11 @@ class TaskReceiver:
             else:
                 table = self._store.questions if outgoing.kind is Kind.REPLY else self._store.asked
                 table.unset_outbox(outgoing.task_id, outgoing.number)
-        return bool(overdue) or sum(rows for rows, _, _ in purged.values()) == _PURGE_ROWS
+        return bool(overdue) or len(purged) == _PURGE_ROWS
+
+    def _extended(self, task: ReceivedTask, now: Moment) -> ReceivedTask:
+        is_running = task.id in self._running
+        return self._lifetimes.extended(task, self._clock.ms(now), is_running=is_running)
 
     def _listed(self, task_ids: Iterable[bytes]) -> Iterator[ReceivedTask]:
         """Load tasks lazily, because finishing one task may modify another."""
@@ -511,7 +532,7 @@ class TaskReceiver:
         assert envelope.expires_ms is not None, "task envelopes always expire"
         if envelope.expires_ms <= max(clock_ms, purged_through_ms):
             self._clock.ms(now, exact=True)
-            return Disposition.EXPIRED, "expired before it arrived"
+            return Disposition.EXPIRED, ARRIVED_LATE
         why = self._why_over_quota(envelope.author, share=SHARE_OF_AGENTS if is_of_agents else 1.0)
         return (Disposition.BUSY, why) if why else None
 
@@ -683,6 +704,7 @@ class TaskReceiver:
         # A task counts as running until `parked` is called, which then checks again.
         for task_id in parked.due(agent, now.wall_ms, _DUE_ROWS):
             row = None if task_id in self._running else rows.get(task_id)
+            row = row and self._extended(row, now)
             if row is not None and row.expires_ms > self._clock.ms(now):  # else `sweep` ends it
                 rows.unpark(row)
                 return row
@@ -735,6 +757,7 @@ class TaskReceiver:
         return None
 
     def _start(self, row: ReceivedTask, now: Moment) -> list[Effect]:
+        row = self._extended(row, now)
         if row.cancel:
             return self._finish_idle(row, Cancelled(row.reason), now)
         if row.expires_ms <= self._clock.settled_ms(now):
@@ -760,11 +783,12 @@ class TaskReceiver:
                 row.peer,
                 row.chain,
                 message if named is None else in_context(message, named.name),
-                row.expires_ms,
+                row.latest_expiry_ms,
                 row.scope,
                 row.created_ms,
                 None if named is None else named.device,
                 is_attended=not row.chain and is_attended(row.message),
+                lock_ms=lock_limit_ms(row, now.wall_ms, self._limits),
             ),
             Changed(row.id),
         ]
@@ -847,6 +871,8 @@ class TaskReceiver:
         self, task: ReceivedTask, result: str, now: Moment
     ) -> tuple[Outgoing, list[Effect]]:
         until_ms = now.wall_ms + self._limits.result_kept_ms
+        if task.extends_to_ms:  # its sender waits that long
+            until_ms = max(until_ms, task.extends_to_ms + self._limits.result_grace_ms)
         body = JsonBody(result).encode()
         row, effects = self._outbox.put(
             Kind.RESULT, body, peer=task.peer, now=now, until_ms=until_ms, about=task.id
@@ -868,16 +894,19 @@ class _Offer:
     body_hash: bytes
     context_id: str | None
     title: str
+    extends_to_ms: int
 
     @classmethod
-    def of(cls, envelope: Envelope) -> Self:
+    def of(cls, envelope: Envelope, limits: TaskLimits) -> Self:
         body = load_task(envelope.body, envelope.author)
         message = messages.check_message(body.message)
         if message.message_id != body.message_id:
             raise MalformedTask("the message id in the envelope body does not match the message")
-        body_hash = body.hash(envelope.body)
         task_id = body.pool_task_id(envelope.author) or envelope.id
-        return cls(envelope, task_id, body, body_hash, message.context_id, message.title)
+        bare, extends_to_ms = without_mark(body, envelope, limits)
+        body_hash = bare.hash(envelope.body if bare is body else bare.encode())
+        context_id = message.context_id
+        return cls(envelope, task_id, bare, body_hash, context_id, message.title, extends_to_ms)
 
     @property
     def is_id_chosen(self) -> bool:
@@ -908,6 +937,7 @@ class _Offer:
             provenance="" if copy else write_provenance(self.body.chain, self.body.scope),
             message="" if copy else self.body.message,
             title=self.title,
+            extends_to_ms=0 if copy else self.extends_to_ms,
         )
 
 

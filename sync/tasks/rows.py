@@ -49,6 +49,12 @@ class SentTask(NamedTuple):
     client: str | None = None  # the API client that sent it, if any
     pool: bytes | None = None  # the pool's key, for a pool task
     stage: str = ""  # see `stages.py`
+    extends_to_ms: int = 0  # the expiry once the task has begun, or 0; see `lifetime.py`
+
+    @property
+    def latest_expiry_ms(self) -> int:
+        """When the task expires if it is extended as far as it can be."""
+        return max(self.expires_ms, self.extends_to_ms)
 
     @property
     def is_placing(self) -> bool:
@@ -110,6 +116,12 @@ class ReceivedTask(NamedTuple):
     title: str = ""  # the start of its text; the rest is in `message`
     stage: str = ""  # see `stages.py`
     steps_note: str = ""  # names the steps that have run; it will follow the reason for a failure
+    extends_to_ms: int = 0  # the expiry once the task has begun, or 0; see `lifetime.py`
+
+    @property
+    def latest_expiry_ms(self) -> int:
+        """When the task expires if it is extended as far as it can be."""
+        return max(self.expires_ms, self.extends_to_ms)
 
     @property
     def chain(self) -> tuple[str, ...]:
@@ -180,6 +192,17 @@ class PurgedTask(NamedTuple):
     node: bytes | None
     client: str
     ended_ms: int
+
+
+class PurgedReceivedTask(NamedTuple):
+    """What is left of a received task after its deletion."""
+
+    peer: bytes
+    agent: str
+    message_id: str | None
+    expires_ms: int
+    extends_to_ms: int
+    result_bytes: int
 
 
 class PeerTotals(NamedTuple):

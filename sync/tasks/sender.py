@@ -21,6 +21,7 @@ from sync.tasks.conversations import sent_conversation
 from sync.tasks.delegated import is_for_owner
 from sync.tasks.events import SHARE_OF_AGENTS, Changed, Effect, TaskLimits
 from sync.tasks.label_bits import LabelBits
+from sync.tasks.lifetime import ARRIVED_LATE, LOST, Lifetimes, has_arrived, with_mark
 from sync.tasks.mail import ABANDONED, ACCEPTED_EARLIER, MAY_BE_DONE
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
@@ -59,7 +60,7 @@ from sync.tasks.steps import steps_in
 from sync.tasks.store import TaskStore
 from sync.tasks.used_ids import UsedIds
 
-SHORT_LIFE_MS = 7 * DAY_MS  # the lifetime of a lasting task, once it is delivered
+SHORT_LIFE_MS = 7 * DAY_MS  # the signed expiry of a lasting task
 _SWEEP_ROWS = 500  # rows handled in one transaction
 _LABEL_BYTES = 80  # with less space left, the label is omitted and treated as unknown
 _CLIENT_METADATA_BYTES = 64  # overhead for metadata keys and a longer CBOR length prefix
@@ -89,6 +90,8 @@ class NewTask(NamedTuple):
         origin: The host call that creates the task, if an agent is sending it.
         message_id: The A2A message ID. By default it is random, or derived from `origin`.
         expires_ms: The wall-clock expiry. The default is one day, or a week for mail.
+        extends_to_ms: How long the task may wait once it has begun, or 0. See `lifetime.py`. If
+            set, `expires_ms` can only raise the default, and never beyond this time.
         is_lasting: Without `expires_ms`, extend the lifetime to SHORT_LIFE_MS once delivered.
             The peer stores the task for that long, so use this only for interactive tasks.
         scope: The maximum permissions for the task, or None for this node's own work.
@@ -128,6 +131,7 @@ class NewTask(NamedTuple):
     builtin: str = ""
     is_attended: bool = False
     is_bulk: bool = False
+    extends_to_ms: int = 0
 
     @property
     def is_owners(self) -> bool:
@@ -159,12 +163,15 @@ class TaskSender:
         outbox: Outbox,
         clock: TaskClock,
         limits: TaskLimits,
+        *,
+        lifetimes: Lifetimes,
     ) -> None:
         self._store = store
         self._author = author
         self._outbox = outbox
         self._clock = clock
         self._limits = limits
+        self._lifetimes = lifetimes
         self.replying = Replying(store, store.questions, outbox, limits)
         self.placing = Placing(store, outbox)
         self.previews = IncomingPreviews()
@@ -197,15 +204,19 @@ class TaskSender:
             for same in self._store.sent.by_message_id(message_id):
                 if (same.origin_task, same.origin_call) == (origin.task_id, origin.call):
                     return same.id, []
-        body, body_hash, title = self._body(order, message_id)
+        task_body, body, body_hash, title = self._body(order, message_id)
         if order.message_id is not None and (known := self._same(order, message_id, body_hash)):
             return known, []
         expires_ms = self._expiry(order, now)
-        self._require_capacity(order, len(body))
         until_ms = expires_ms  # the envelope's expiry, copied to the row once acknowledged
         if order.is_lasting and order.expires_ms is None:
             until_ms = max(expires_ms, now.wall_ms + SHORT_LIFE_MS)
         pool = order.peer if tag_of(order.peer) else None
+        extends_to_ms = min(order.extends_to_ms, now.wall_ms + self._limits.life_ms_max)
+        if extends_to_ms <= until_ms or pool or self._lifetimes.is_ignored_by(order.peer):
+            extends_to_ms = 0
+        body, extends_to_ms = _with_mark_and_trace(order, task_body, body, extends_to_ms)
+        self._require_capacity(order, len(body))
         effects: list[Effect] = []
         if pool is None:
             # A user gets the task ID only after an fsync anyway. A subtask must be durable before
@@ -238,6 +249,7 @@ class TaskSender:
             title=title,
             client=order.client,
             pool=pool,
+            extends_to_ms=extends_to_ms,
         )
         self._add(order, task, body, now)
         if pool is not None:
@@ -327,7 +339,7 @@ class TaskSender:
         if task.is_placing:
             outcome = Cancelled("withdrawn before a pool member received it")
             return self._end(task, SenderEvent.CANCELLED, outcome, now)
-        until_ms = self._sealed_expiry_ms(task) + self._limits.result_grace_ms
+        until_ms = self._peers_expiry_ms(task) + self._limits.result_grace_ms
         if SENDER_TRANSITIONS[task.phase][SenderEvent.CANCELLED].is_ended:
             outcome = Cancelled("withdrawn before the peer acknowledged it")
             if task_id in self._store.unsent:
@@ -381,8 +393,14 @@ class TaskSender:
                 self._store.sent.set_status(task.id, phase.status)
                 if outgoing.until_ms > task.expires_ms:
                     self._store.sent.set_expiry(task.id, outgoing.until_ms)
+                if task.extends_to_ms and self._lifetimes.is_ignored_by(task.peer):
+                    self._store.sent.drop_extension(task.id, outgoing.until_ms)
                 self._outbox.keep(outgoing)
                 return [Changed(task.id)]
+            case Disposition.UNKNOWN | Disposition.EXPIRED if self._was_lost(task):
+                return self._end(task, SenderEvent.TIMED_OUT, Failed("unknown", LOST), now)
+            case Disposition.UNKNOWN if task.extends_to_ms:
+                return []  # the peer's clock may be ahead, so retry until the task expires here
             case Disposition.EXPIRED:
                 expired = Failed("expired", "expired before the peer received it")
                 return self._end(task, SenderEvent.UNDELIVERABLE, expired, now)
@@ -398,6 +416,10 @@ class TaskSender:
                 if task.status is DeliveryStatus.ACKNOWLEDGED:  # the peer was restored since then
                     why += ACCEPTED_EARLIER
                 return self._end(task, SenderEvent.REFUSED, NeverStarted("refused", why), now)
+
+    def _was_lost(self, task: SentTask) -> bool:
+        """Return whether a peer that does not know an extendable task once had it."""
+        return bool(task.extends_to_ms) and has_arrived(task)
 
     def re_sign(self, outgoing: Outgoing, now: Moment) -> list[Effect]:
         """Handle an envelope that was timestamped while our clock was ahead.
@@ -464,6 +486,11 @@ class TaskSender:
         self._outbox.observer.result_received(task, envelope, state)
         if task.answered:
             return []
+        is_late = state is TaskState.REJECTED and status_text(text) == ARRIVED_LATE
+        if is_late and self._was_lost(task):
+            # This answers a copy that went by mail, after a restore made the peer forget the task.
+            lost = Failed("unknown", LOST)
+            return [] if task.ended_ms else self._end(task, SenderEvent.TIMED_OUT, lost, now)
         is_completed = state is TaskState.COMPLETED
         first_answer = MemberAnswer.COMPLETED if is_completed else MemberAnswer.TAKEN
         phase = self._transition(task, SenderEvent.ANSWERED, first_answer)
@@ -533,6 +560,8 @@ class TaskSender:
         effects: list[Effect] = []
         clock_ms = self._clock.settled_ms(now)
         for task in self._store.sent.overdue(DeliveryStatus.QUEUED, clock_ms, _SWEEP_ROWS):
+            if self._lifetimes.extend_sent(task):
+                continue
             outcome: Outcome = Failed("expired", "expired before the peer acknowledged it")
             if task.is_placing:
                 outcome = Failed("expired", "expired before a pool member accepted it")
@@ -540,12 +569,14 @@ class TaskSender:
                 outcome = Failed("expired", "expired before it was sent")
             elif self._outbox.mail.may_have_arrived(task):
                 outcome = Failed("unknown", MAY_BE_DONE)
-            until_ms = self._sealed_expiry_ms(task)
+            until_ms = self._peers_expiry_ms(task)
             effects += self._end(task, SenderEvent.TIMED_OUT, outcome, now)
             if until_ms > task.expires_ms:  # the peer may have it, with the longer expiry
                 effects += self._offer_cancel(task.peer, task.id, until_ms, now)
         late_ms = clock_ms - self._limits.result_grace_ms
         for task in self._store.sent.overdue(DeliveryStatus.ACKNOWLEDGED, late_ms, _SWEEP_ROWS):
+            if self._lifetimes.extend_sent(task):
+                continue
             outcome = Failed("unknown", "no result arrived; it may have been done")
             effects += self._end(task, SenderEvent.TIMED_OUT, outcome, now)
             self._outbox.observer.result_missed(task)
@@ -571,6 +602,13 @@ class TaskSender:
         offered = None if task.outbox is None else self._store.outbox.get(task.peer, task.outbox)
         return task.expires_ms if offered is None else offered.until_ms
 
+    def _peers_expiry_ms(self, task: SentTask) -> int:
+        """Return the latest time at which the peer may still be working on an unfinished task."""
+        sealed_ms = self._sealed_expiry_ms(task)
+        if task.extends_to_ms and task.id not in self._store.unsent:
+            return task.extends_to_ms
+        return sealed_ms
+
     def _offer_cancel(
         self, peer: bytes, task_id: bytes, until_ms: int, now: Moment
     ) -> list[Effect]:
@@ -581,8 +619,8 @@ class TaskSender:
             self._store.sent.set_cancel(task_id, row.number)
         return effects
 
-    def _body(self, order: NewTask, message_id: str) -> tuple[bytes, bytes, str]:
-        """Encode and validate the task `order`. Return (encoded body, content hash, title)."""
+    def _body(self, order: NewTask, message_id: str) -> tuple[TaskBody, bytes, bytes, str]:
+        """Validate the task `order`. Return (its body, the encoded body, content hash, title)."""
         if len(order.chain) > HOPS_MAX + is_begun_by_node(order.chain):
             hops = f"{len(order.chain)} agents, at most {HOPS_MAX} are allowed"
             raise SubmitRefused(
@@ -618,24 +656,21 @@ class TaskSender:
             if len(marked.encode()) <= BODY_BYTES_MAX:  # otherwise the stricter rules apply
                 task = marked
                 body = task.encode()
-        if order.traceparent and "traceparent" not in (order.metadata or ()):
-            traced = replace(
-                task, message=messages.with_traceparent(task.message, order.traceparent)
-            ).encode()
-            if len(traced) <= BODY_BYTES_MAX:  # otherwise omit the trace context
-                body = traced
-        return body, body_hash, title
+        return task, body, body_hash, title
 
     def _expiry(self, order: NewTask, now: Moment) -> int:
         from_ms = self._clock.ms(now)
         until_ms = now.wall_ms + self._limits.life_ms_max
         expires_ms = order.expires_ms
-        if expires_ms is None:
+        if expires_ms is None or order.extends_to_ms:
             # Start from the highest clock seen: otherwise, after a clock was set back, a new task
             # could be expired already.
             expires_ms = min(from_ms + self._limits.life_ms, until_ms)
             if self._outbox.mail.serves(order.peer):
                 expires_ms = max(expires_ms, now.wall_ms + self._limits.mail_life_ms)
+            if order.extends_to_ms:
+                longest_ms = min(order.extends_to_ms, until_ms)
+                expires_ms = min(max(expires_ms, order.expires_ms or 0), longest_ms)
         elif order.origin is not None:  # the clock may have gone back since the parent was sent
             expires_ms = min(expires_ms, until_ms)
         if not from_ms < expires_ms <= until_ms:
@@ -713,6 +748,27 @@ def require_movable(order: NewTask) -> None:
     if order.at_least_once and order.context_id is not None:
         why = "a conversation cannot move to another pool member, which would not have its history"
         raise SubmitRefused(why, hint="leave out --conversation, or --at-least-once")
+
+
+def _with_mark_and_trace(
+    order: NewTask, task: TaskBody, body: bytes, extends_to_ms: int
+) -> tuple[bytes, int]:
+    """Add the lifetime's mark and the trace context to `body`, which encodes `task`, if they fit.
+
+    Return the new body, and `extends_to_ms` or 0 if the body has no mark.
+    """
+    if extends_to_ms:
+        marked = replace(task, message=with_mark(task.message, extends_to_ms))
+        if len(marked_body := marked.encode()) <= BODY_BYTES_MAX:
+            task = marked
+            body = marked_body
+        else:
+            extends_to_ms = 0
+    if order.traceparent and "traceparent" not in (order.metadata or ()):
+        message = messages.with_traceparent(task.message, order.traceparent)
+        if len(traced := replace(task, message=message).encode()) <= BODY_BYTES_MAX:
+            body = traced
+    return body, extends_to_ms
 
 
 def _with_client_data(order: NewTask, bare: str, room: int) -> str:

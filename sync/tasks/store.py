@@ -28,6 +28,7 @@ from sync.tasks.rows import (
     SENT_COLUMNS,
     Outgoing,
     PeerTotals,
+    PurgedReceivedTask,
     PurgedTask,
     Queue,
     ReceivedTask,
@@ -396,6 +397,9 @@ class SentTable:
     def set_expiry(self, task_id: bytes, expires_ms: int) -> None:
         self._update(task_id, expires_ms=expires_ms)
 
+    def drop_extension(self, task_id: bytes, signed_expiry_ms: int) -> None:
+        self._update(task_id, expires_ms=signed_expiry_ms, extends_to_ms=0)
+
     def set_progress(self, task_id: bytes, update: str, issued_ms: int) -> None:
         self._new.drop(task_id)
         self._db.execute(
@@ -737,15 +741,11 @@ class ReceivedTable:
 
     def purge(
         self, before_ms: int, since_boot: tuple[str, int], limit: int
-    ) -> dict[bytes, tuple[int, int, int]]:
-        """Delete finished tasks that expired at `before_ms` or earlier.
+    ) -> list[PurgedReceivedTask]:
+        """Delete finished tasks that expired at `before_ms` or earlier, and return them.
 
         A task of this boot also stays for its lifetime by the boot clock, `since_boot`. Otherwise
         it could run again once a fast wall clock is corrected.
-
-        Returns:
-            For each peer: the number of deleted rows, the bytes of their results, and the latest
-            expiry among them.
         """
         rows = self._db.rows(
             """
@@ -754,15 +754,12 @@ class ReceivedTable:
                 WHERE finished_ms IS NOT NULL AND outbox IS NULL AND expires_ms <= ?
                 AND (boot <> ? OR kept_until_ms <= ?)
                 ORDER BY number LIMIT ?)
-            RETURNING peer, expires_ms, coalesce(octet_length(result), 0)
+            RETURNING peer, agent, message_id, expires_ms, extends_to_ms,
+                coalesce(octet_length(result), 0)
             """,
             (before_ms, *since_boot, limit),
         )
-        purged: dict[bytes, tuple[int, int, int]] = {}
-        for peer, expires_ms, length in rows:
-            count, size, through_ms = purged.get(peer, (0, 0, 0))
-            purged[peer] = (count + 1, size + length, max(through_ms, expires_ms))
-        return purged
+        return list(map(PurgedReceivedTask._make, rows))
 
 
 class OutboxTable:

@@ -6,14 +6,19 @@ keyed with the node's key is stored.
 
 Both sides of a task use the table. The sender adds an ID when it deletes the task, and can then
 refuse a repeat at once. The receiver adds it on arrival, for a sender that has lost its own table.
+
+The receiver also keeps the ID of a subtask whose parent may outlive the subtask's row, because a
+parent that is restored from a backup sends its subtasks again.
 """
 
 import json
 from collections.abc import Callable
 from typing import Final
 
+from identity.auto_ids import is_chosen
 from sync.sql import SqlConnection
 from sync.tasks.events import TaskLimits
+from sync.tasks.rows import PurgedReceivedTask
 
 SCHEMA: Final = (
     """
@@ -67,6 +72,17 @@ class UsedIds:
             "DELETE FROM tasks_used_ids WHERE caller = ? AND number <= ?",
             (caller, number - self._limits.used_ids_max),
         )
+
+    def keep_if_subtask(self, task: PurgedReceivedTask, *, sponsor: bytes) -> None:
+        """Store the ID of a deleted subtask for as long as its parent can live."""
+        message_id = task.message_id
+        if message_id is None or task.extends_to_ms <= task.expires_ms:
+            return
+        # The row has lost its chain. A subtask's ID looks chosen, but was not stored on arrival.
+        if is_chosen(message_id) and not self.has(message_id, task.agent, task.peer):
+            used_ms = task.extends_to_ms - self._limits.used_ids_kept_ms  # deleted at that time
+            caller = sponsor + b" subtasks"  # so that they displace no chosen IDs
+            self.add(message_id, task.agent, task.peer, caller=caller, used_ms=used_ms)
 
     def purge(self, now_ms: int) -> bool:
         """Delete one batch of both sides' expired IDs. Return whether there may be more."""

@@ -9,6 +9,7 @@ from sync.errors import UnknownTask
 from sync.tasks import messages
 from sync.tasks.conversations import StoredQuestion
 from sync.tasks.label_bits import without_bits
+from sync.tasks.lifetime import received_expiry_ms, sent_expiry_ms
 from sync.tasks.lists import Page, TaskLists, Wanted
 from sync.tasks.mail import ABANDONED, MAY_BE_DONE
 from sync.tasks.messages import Disposition
@@ -325,7 +326,9 @@ class TaskViews:
             message_id=task.message_id,
             state=self._receiver.state_of(task),
             created_ms=task.created_ms,
-            expires_ms=task.expires_ms,
+            expires_ms=received_expiry_ms(
+                task, self._store, is_running=self._receiver.is_running(task.id)
+            ),
             ended_ms=task.finished_ms,
             reason=task.reason,
             progress=None,
@@ -350,7 +353,7 @@ def _view_sent(task: SentTask, store: TaskStore) -> TaskView:
         message_id=task.message_id,
         state=state,
         created_ms=task.created_ms,
-        expires_ms=task.expires_ms,
+        expires_ms=sent_expiry_ms(task),
         ended_ms=task.ended_ms,
         reason=reason,
         progress=task.progress,

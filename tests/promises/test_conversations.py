@@ -168,11 +168,11 @@ def test_cli_shows_agent_question_and_accepts_reply(ann):
     assert "for your reply until" in asked.err
     task_id = asked.err.split("task reply ")[1].split()[0]
 
-    def lasts_a_week():
+    def lasts_a_month():
         (task,) = ann.must("task", "get", task_id, "--json").objects
-        return task["expires_ms"] - task["created_ms"] == 7 * 86_400_000
+        return task["expires_ms"] - task["created_ms"] == 30 * 86_400_000
 
-    world.wait_until(lasts_a_week, "receipt, which a question may overtake")
+    world.wait_until(lasts_a_month, "extended expiry")
     assert "  | Which city?" in ann.must("task", "get", task_id).out
     assert ann.must("task", "reply", task_id, "Paris").out == "first code: sunny in Paris\n"
     late = ann.type("task", "reply", task_id, "Rome")

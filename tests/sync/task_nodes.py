@@ -21,12 +21,14 @@ from sync.tasks.events import (
     EnvelopeArrived,
     EnvelopeFromFuture,
     Event,
+    ExpiredCopyArrived,
     PeerHello,
     SendEnvelope,
     StartAttempt,
     TaskLimits,
     TaskObserver,
 )
+from sync.tasks.lifetime import has_mark
 from sync.tasks.messages import (
     Cancelled,
     Completed,
@@ -196,8 +198,11 @@ class Node:
                 now_ms=now.wall_ms,
                 clock_high_ms=self.store.clock_high_ms(),
             )
-        except Expired:
-            return  # treated as lost
+        except Expired as late:
+            copy = open_envelope(data, network=NETWORK, me=self.me, now_ms=late.expires_ms - 1)
+            if has_mark(copy):
+                self.handle(ExpiredCopyArrived(copy))
+            return  # any other is treated as lost
         except FromTheFuture as early:
             id_, ahead_ms = envelope_id(data, network=NETWORK), early.issued_ms - now.wall_ms
             self.handle(EnvelopeFromFuture(peer.me, id_, ahead_ms // 60_000))

@@ -28,10 +28,6 @@ PREVIOUS_RELEASE = unpack_hello(pack_hello(EPOCH, "0.12.0", BASE_FEATURES))
 TODAY = unpack_hello(pack_hello(EPOCH, RELEASE, FEATURE_NAMES))
 
 
-class NextFeature(Feature):
-    FLYING = ("flying", "fly")
-
-
 @pytest.fixture
 def database(tmp_path):
     database = Database.open(str(tmp_path / "node.db"), schemas=[SCHEMA])
@@ -42,18 +38,18 @@ def database(tmp_path):
 def test_peer_is_refused_with_upgrade_hint_until_it_advertises_feature(database):
     support = PeerSupport(database, me=ME)
     support.remember(BOB, PREVIOUS_RELEASE)
-    with pytest.raises(PeerTooOld, match=r"bob runs release 0\.12\.0, which cannot fly") as refused:
-        support.require(BOB, NextFeature.FLYING, name="bob")
+    with pytest.raises(PeerTooOld, match=r"bob runs release 0\.12\.0, which cannot let") as refused:
+        support.require(BOB, Feature.TASK_EXTENSION, name="bob")
     assert f"upgrade bob to akshi-mesh {RELEASE}" in refused.value.hint
 
-    support.remember(BOB, unpack_hello(pack_hello(EPOCH, RELEASE, ["flying"])))
-    assert support.supports(BOB, NextFeature.FLYING)
+    support.remember(BOB, TODAY)
+    assert support.supports(BOB, Feature.TASK_EXTENSION)
 
 
 def test_support_is_unknown_for_a_peer_that_never_connected(database):
     support = PeerSupport(database, me=ME)
-    assert not support.supports(BOB, NextFeature.FLYING)
-    assert not support.lacks(BOB, NextFeature.FLYING)
+    assert not support.supports(BOB, Feature.TASK_EXTENSION)
+    assert not support.lacks(BOB, Feature.TASK_EXTENSION)
     assert not support.is_too_old(BOB)
     assert not support.is_recent(BOB)
 

@@ -8,26 +8,34 @@ import trio
 
 from akshi_mesh.features.pool.failover import LOST_S, POLL_S
 from akshi_mesh.process.containment import contained
+from akshi_mesh.process.machine_clock import settled
 from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.engine import SyncEngine
+from sync.tasks.lists import AwaitedTask
 
 ENDED_AT_ONCE: Final = 32  # tasks per transaction, which then takes a few milliseconds
 
 
 @dataclass(eq=False, repr=False)
 class Departures:
-    """Ends the tasks of revoked and removed nodes as `unknown`, unless `Failover` can move them.
+    """Ends the tasks of untrusted nodes as `unknown`, unless `Failover` can move them.
 
-    The owner may trust a removed node again. So only its pool tasks end, and only after LOST_S.
+    All tasks of a revoked node end at once. The owner may trust any other node again, so its tasks
+    get LOST_S. Subtasks then end, because their parents wait for them, and so do the pool tasks of
+    a removed node. The others wait until their signed expiry, but are not extended.
+
+    Attributes:
+        has_lapsed: Returns whether the trust in a node has expired, and will not renew by itself.
     """
 
     mesh: SyncEngine
     is_revoked: Callable[[bytes], bool]
     is_removed: Callable[[bytes], bool]
     clock: Callable[[], Moment]
+    has_lapsed: Callable[[bytes], bool] = lambda _peer: False
     trust_changed: Signal = field(default_factory=Signal)
-    _removed_s: dict[bytes, float] = field(default_factory=dict)
+    _departed_s: dict[bytes, float] = field(default_factory=dict)
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -48,16 +56,24 @@ class Departures:
         lists = self.mesh.tasks.views.lists
         now_s = trio.current_time()
         peers = lists.awaited_peers()
-        removed = filter(self.is_removed, peers)
-        self._removed_s = {peer: self._removed_s.get(peer, now_s) for peer in removed}
+        departed = [peer for peer in peers if self.is_removed(peer) or self.has_lapsed(peer)]
+        self._departed_s = {peer: self._departed_s.get(peer, now_s) for peer in departed}
         has_tasks = False
         for peer in peers:
-            is_revoked = self.is_revoked(peer)
-            if is_revoked or peer in self._removed_s:
-                task_ids = lists.awaited_from(peer, only_of_pools=not is_revoked)
-                has_tasks |= bool(task_ids)
-                if is_revoked or self._removed_s[peer] + LOST_S <= now_s:
-                    await self._end(peer, task_ids)
+            if self.is_revoked(peer):
+                has_tasks = True
+                await self._end(peer, [task.id for task in lists.awaited_from(peer)])
+            elif peer in self._departed_s:
+                is_removed = self.is_removed(peer)
+                ends = {
+                    task.id: ends_ms
+                    for task in lists.awaited_from(peer)
+                    if (ends_ms := _ends_ms(task, is_removed=is_removed)) is not None
+                }
+                has_tasks |= bool(ends)
+                if self._departed_s[peer] + LOST_S <= now_s:
+                    now_ms = settled(self.clock().wall_ms)
+                    await self._end(peer, [id_ for id_, at_ms in ends.items() if at_ms <= now_ms])
         return has_tasks
 
     async def _end(self, peer: bytes, task_ids: list[bytes]) -> None:
@@ -66,3 +82,10 @@ class Departures:
                 for task_id in task_ids[start : start + ENDED_AT_ONCE]:
                     self.mesh.after_commit(self.mesh.tasks.abandon(task_id, peer, self.clock()))
             await trio.lowlevel.checkpoint()
+
+
+def _ends_ms(task: AwaitedTask, *, is_removed: bool) -> int | None:
+    """Return when to stop waiting for a departed node's task, or None to let the task expire."""
+    if task.is_subtask or (task.is_for_pool and is_removed):
+        return 0
+    return task.extended_from_ms

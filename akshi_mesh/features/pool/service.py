@@ -201,7 +201,13 @@ def _build_departures(node: NodeContext) -> Departures:
         may_renew = trust.store.get(key) or (trust.members.last_of(key) and trust.may_dial(key))
         return is_out(key) and not may_renew
 
-    departures = Departures(node.mesh, is_revoked, is_removed, now)
+    def has_lapsed(key: bytes) -> bool:
+        # A member renews its own membership, and a wrong clock may be corrected.
+        is_member = trust.members.last_of(key) and trust.may_dial(key)
+        return is_out(key) and not is_member and not trust.may_return(key)
+
+    departures = Departures(node.mesh, is_revoked, is_removed, now, has_lapsed)
+    node.mesh.tasks.on_trust_lost.fill(departures.trust_changed.notify)
     trust.listen(lambda _before, _after: departures.trust_changed.notify())
     trust.members.listen(lambda _key: departures.trust_changed.notify())
     return departures

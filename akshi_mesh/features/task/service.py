@@ -61,6 +61,7 @@ from akshi_mesh.features.task.why import ID_DIGITS, Explainer
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.router import SharedCommit
 from identity.blobs import SCHEME, uploader
+from identity.envelope import TASK_LIFE_MS_MAX
 from identity.keys import Did
 from identity.trust import Scope
 from sandbox.agents.draft import DRAFT_PREFIX
@@ -192,6 +193,7 @@ class TaskService:
                 context_id=context_id,
                 message_id=message_id,
                 is_lasting=is_lasting,
+                extends_to_ms=now.wall_ms + TASK_LIFE_MS_MAX if expires_s is None else 0,
                 traceparent=current_traceparent(),
                 metadata=metadata,
                 history=history,

@@ -7,8 +7,8 @@ from sandbox.agents import pool, worker_lease
 from sandbox.agents.agent import Condition
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.kernel import libc
-from tests.sandbox.agents.coroutine_world import World, fetches, get, slow_web  # noqa: F401
-from tests.sandbox.fakes import task
+from tests.sandbox.agents.coroutine_world import DAY_MS, World, fetches, get, slow_web  # noqa: F401
+from tests.sandbox.fakes import NOW_MS, task
 
 
 async def watched(nursery, guest, **changes):
@@ -131,3 +131,18 @@ async def test_idle_agent_trims_the_nodes_heap_once(nursery, autojump_clock, mon
     assert not trimmed_at
     await trio.sleep(3 * pool.IDLE_S)
     assert len(trimmed_at) == 1
+
+
+@pytest.mark.parametrize("takes_lock", [True, False])
+async def test_task_that_waits_with_the_lock_expires_early(nursery, autojump_clock, takes_lock):
+    async def guest(process, _number):
+        if takes_lock:
+            await process.call("journal.read", "", 1)
+        await process.call(*get(200))
+        return "done"
+
+    world = await watched(nursery, guest, renews_clock=True)
+    extendable = task(expires_ms=NOW_MS + 30 * DAY_MS, lock_ms=100_000)
+    ended = await world.supervisor.run_task(extendable)
+    assert ("held the lock" in getattr(ended, "why", "")) is takes_lock
+    assert round(trio.current_time()) == (100 if takes_lock else 200)

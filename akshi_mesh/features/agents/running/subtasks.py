@@ -24,6 +24,7 @@ from sync.engine import SyncEngine
 from sync.errors import MalformedTask, SubmitRefused, UnknownTask
 from sync.tasks.events import ProgressMade
 from sync.tasks.label_bits import LabelBits, without_bits
+from sync.tasks.lifetime import subtask_expiry_ms
 from sync.tasks.pools import key_of, tag_of
 from sync.tasks.rows import ReceivedTask
 from sync.tasks.sender import NewTask, Origin
@@ -78,7 +79,8 @@ class TaskAdapter:
         address = AgentAddress.parse(target)
         try:
             peer = key_of(address.node)
-            scope = self._scope_of(task_id)
+            parent = self._received(task_id)
+            scope = self._scope_of(parent)
             if scope is not None and scope.names_peers:
                 scope = self.mesh.support.scope_for(peer, scope, chain, is_pool=bool(tag_of(peer)))
             with self.tracer.span(f"send {address.agent}", SpanKind.PRODUCER, peer=address.node):
@@ -89,7 +91,8 @@ class TaskAdapter:
                     chain=chain,
                     origin=Origin(task_id, number),
                     context_id=context_id,
-                    expires_ms=expires_ms,
+                    expires_ms=subtask_expiry_ms(parent, expires_ms),
+                    extends_to_ms=expires_ms if parent.extends_to_ms else 0,
                     scope=scope,
                     traceparent=current_traceparent(),
                     label=self.label_bits(task_id),
@@ -103,9 +106,8 @@ class TaskAdapter:
         self.mesh.after_commit(effects)
         return subtask_id.hex()
 
-    def _scope_of(self, task_id: bytes) -> Scope | None:
+    def _scope_of(self, task: ReceivedTask) -> Scope | None:
         """Return the current permission limits of a task, which also apply to its subtasks."""
-        task = self._received(task_id)
         sender = str(Did(task.peer))
         me = str(Did(self.mesh.me))
         originator = originator_of(sender, me, task.chain)

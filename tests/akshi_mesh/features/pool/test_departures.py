@@ -6,7 +6,10 @@ import pytest
 import trio
 
 from akshi_mesh.features.pool.failover import LOST_S, POLL_S
+from sync.clock import DAY_MS
+from sync.tasks.events import TaskLimits
 from sync.tasks.pool_outcomes import PoolTally
+from sync.tasks.sender import Origin
 from sync.tasks.states import TaskState
 from tests.akshi_mesh.features.pool.world import GPU, WORK_S, now, open_world
 
@@ -102,6 +105,33 @@ async def test_removed_member_loses_only_pool_tasks_and_may_still_answer(autojum
         world.link(ann, member)
         await trio.sleep(3 * WORK_S)
         assert ann.view(pooled).state is ann.view(direct).state is TaskState.COMPLETED
+
+
+@pytest.mark.parametrize("how", ["removed", "lapsed"])
+async def test_subtask_at_untrusted_node_ends_and_wakes_its_parent(autojump_clock, how):
+    async with open_world() as world:
+        ann, (shop,) = await world.pool(1)
+        lapsed, woken = set(), []
+        ann.departures.has_lapsed = lapsed.__contains__
+        ann.engine.tasks._store.parked.on_wake.fill(woken.append)
+        subtask = ann.submit(peer=shop.me, origin=Origin(bytes(32), 0))
+        await trio.sleep(WORK_S / 2)
+        await depart(ann, shop, ann.removed if how == "removed" else lapsed)
+        await trio.sleep(LOST_S + 2 * POLL_S)
+        assert (is_unknown(ann, subtask), woken) == (True, [subtask])
+
+
+async def test_task_at_removed_node_does_not_outlive_its_signed_expiry(autojump_clock):
+    async with open_world() as world:
+        ann, (shop,) = await world.pool(1)
+        ann.engine.tasks._sender._limits = TaskLimits(life_ms=60_000)
+        task_id = ann.submit(peer=shop.me, extends_to_ms=now().wall_ms + DAY_MS)
+        await trio.sleep(WORK_S / 2)
+        await depart(ann, shop, ann.removed)
+        await trio.sleep(50)
+        assert not ann.view(task_id).is_ended
+        await trio.sleep(15)
+        assert is_unknown(ann, task_id)
 
 
 async def test_sender_counts_each_pool_task_once(autojump_clock):
