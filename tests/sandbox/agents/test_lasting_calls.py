@@ -267,3 +267,19 @@ async def test_task_whose_calls_were_all_forgotten_leaves_no_position(retried, a
     with retried.node.database.transaction():
         retried.running.forget(TASK_ID)
     assert not retried.node.database.rows("SELECT * FROM task_lasting_calls")
+
+
+def defaults(body):
+    url = f"http://task.akshi.internal/defaults/{'ab' * 32}"
+    return "http-fetch.fetch", json.dumps({"url": url, "method": "POST", "body": body})
+
+
+async def test_generated_defaults_may_be_new_in_a_replay_and_then_keep_their_first_body(
+    retried, autojump_clock
+):
+    assert not await retried.attempt([post()])
+    assert not await retried.attempt([defaults("first"), post(), SEND])
+    assert not await retried.attempt([defaults("the second"), post(), SEND])
+    log = CallLog(retried.node.mesh, retried.running)
+    assert log.recall(TASK_ID, 1).answer == whole('"first"')
+    assert (retried.running.last_call(TASK_ID), len(retried.posts)) == (2, 1)
