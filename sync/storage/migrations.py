@@ -540,6 +540,18 @@ def _workflows(database: Database) -> None:
         _add_columns(database, table, "stage TEXT NOT NULL DEFAULT ''")
         _add_columns(database, table, "extends_to_ms INTEGER NOT NULL DEFAULT 0")
     _add_columns(database, "tasks_received", "steps_note TEXT NOT NULL DEFAULT ''")
+    if _columns(database, "task_calls"):  # a task that has begun keeps its numbering of calls
+        database.execute(
+            "CREATE TABLE IF NOT EXISTS task_pauses (task_id BLOB PRIMARY KEY,"
+            " waited_ms INTEGER NOT NULL DEFAULT 0, waited_until_ms INTEGER NOT NULL DEFAULT 0,"
+            " numbers_logs INTEGER NOT NULL DEFAULT 0, error TEXT NOT NULL DEFAULT '',"
+            " code TEXT NOT NULL DEFAULT '', why TEXT NOT NULL DEFAULT '') STRICT"
+        )
+        database.execute(
+            "INSERT OR IGNORE INTO task_pauses (task_id, numbers_logs) SELECT id, 1"
+            " FROM tasks_received WHERE finished_ms IS NULL"
+            " AND EXISTS (SELECT 1 FROM task_calls WHERE task_id = id)"
+        )
 
 
 def mark_unlabeled_home(database: Database) -> None:

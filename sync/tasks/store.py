@@ -19,7 +19,7 @@ from typing import Any
 
 from sync.clock import ClockStep
 from sync.sql import SqlConnection
-from sync.tasks import conversations, parked, pools, progress, running, steps, unsent
+from sync.tasks import conversations, parked, pauses, pools, progress, running, steps, unsent
 from sync.tasks.dialogue import BUILTIN, NODE_KEY
 from sync.tasks.marks import LAST_NUMBER
 from sync.tasks.rows import (
@@ -87,6 +87,7 @@ class TaskStore:
         self.outbox = OutboxTable(database)
         self.unsent = unsent.UnsentTasks(database)
         self.running = running.RunningTasks(database)
+        self.pauses = pauses.TaskPauses(database)
         # Questions about tasks that this node sent, and questions that its own agents asked.
         self.questions = conversations.QuestionTable(database, conversations.Side.SENDER)
         self.asked = conversations.QuestionTable(database, conversations.Side.RECEIVER)

@@ -20,7 +20,7 @@ ERASED = """
 # The text is deleted when the work is done.
 IN_FLIGHT = """
     channel_inbox channel_messages journal_staged schedule_runs task_calls task_cancel_requests
-    task_offers tasks_movable tasks_orders tasks_outbox tasks_parked
+    task_offers tasks_movable tasks_orders tasks_outbox tasks_parked task_pauses
 """
 # Listed under "What remains" in docs/reference/agents.md.
 LISTED = """
