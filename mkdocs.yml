@@ -137,6 +137,7 @@ nav:
           - Batches: docs/reference/batches.md
           - Python libraries: docs/reference/libraries.md
           - Steps: docs/reference/steps.md
+          - Task status: docs/reference/task-status.md
           - Native agents: docs/reference/native-agents.md
           - Coding agents: docs/reference/coding-agents.md
           - Documents: docs/reference/documents.md

@@ -97,7 +97,7 @@ if TYPE_CHECKING:
         Note,
     )
     from akshi_mesh.features.records.operations import BatchErasure, KeepingPeer, RecordErasure
-    from akshi_mesh.features.task.operations import TaskInfo, TaskQuestion
+    from akshi_mesh.features.task.operations import TaskInfo, TaskQuestion, TimelineEntry
     from akshi_mesh.process.home import Home as Home  # not in `__all__`, as it fails on Windows
 else:
 
@@ -201,6 +201,7 @@ __all__ = (
     "TaskQuestion",
     "TaskState",
     "TaskTimeout",
+    "TimelineEntry",
     "TransferProgress",
     "Unavailable",
     "Unreachable",

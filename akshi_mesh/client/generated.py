@@ -31,7 +31,7 @@ if TYPE_CHECKING:
         AppendedEntry,
         ErasureReport,
     )
-    from akshi_mesh.features.task.operations import TaskInfo
+    from akshi_mesh.features.task.operations import TaskInfo, TimelineEntry
 
 
 class GeneratedClientMixin:
@@ -257,6 +257,13 @@ class GeneratedTaskHandleMixin:
         See `AsyncTaskHandle.info`.
         """
         return run_blocking(self._twin.info())
+
+    def timeline(self) -> list[TimelineEntry]:
+        """Return the task's steps, decisions, approvals, calls and subtasks, oldest first.
+
+        See `AsyncTaskHandle.timeline`.
+        """
+        return run_blocking(self._twin.timeline())
 
     def state(self) -> TaskState:
         """Return the task's current state.

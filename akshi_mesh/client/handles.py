@@ -20,7 +20,7 @@ from sync.tasks.states import TaskState
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-    from akshi_mesh.features.task.operations import TaskInfo
+    from akshi_mesh.features.task.operations import TaskInfo, TimelineEntry
 
 
 class AsyncTaskHandle:
@@ -49,6 +49,13 @@ class AsyncTaskHandle:
     async def info(self) -> TaskInfo:
         """Return all that the node knows about the task now, such as `why` it is waiting."""
         return await self._session().get(self.id)
+
+    async def timeline(self) -> list[TimelineEntry]:
+        """Return the task's steps, decisions, approvals, calls and subtasks, oldest first.
+
+        Only the owner of the agent's node has them. The list is empty on any other node.
+        """
+        return await self._session().timeline(self.id)
 
     async def state(self) -> TaskState:
         """Return the task's current state."""

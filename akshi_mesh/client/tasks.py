@@ -29,7 +29,7 @@ from identity.blobs import fits_inline, kind_of
 from sync.tasks.states import TaskState
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.task.operations import Recipients, TaskInfo, TaskStep
+    from akshi_mesh.features.task.operations import Recipients, TaskInfo, TaskStep, TimelineEntry
 
 # Receives an agent's question and returns the reply. With `AsyncClient`, it can be async.
 OnQuestion = Callable[[str], str | Awaitable[str]]
@@ -195,6 +195,9 @@ class TaskSession:
 
     async def get(self, task_id: str) -> TaskInfo:
         return await self._call(self._operations.get, task_id)
+
+    async def timeline(self, task_id: str) -> list[TimelineEntry]:
+        return await self._call(self._operations.timeline, task_id)
 
     async def cancel(self, task_id: str) -> TaskInfo:
         return await self._call(self._operations.cancel, task_id)

@@ -177,7 +177,11 @@ class HostileNode:
             page = trio.run(written.read.run, journal_with("x"), OWNER, {"journal": "notes"})
             return self._said(page, "author")
         if operation is tasks.get:
-            return self._said(ended_task(), "state")
+            failed = {**ended_task("TASK_STATE_FAILED"), "direction": "local", "stage": "x"}
+            return self._said(failed, "state")
+        if operation is tasks.timeline:
+            entry = {"at_ms": 1, "name": "x", "status": "x", "detail": "x", "id": "i", "node": "x"}
+            return self._said([{**entry, "kind": kind} for kind in ("step", "subtask")])
         if operation is agent_api.task_label:
             label = agent_api.ShownLabel((self._words,), (self._words,))
             way = (agent_api.WayStep(self._words, label, place) for place in ("", self._words))

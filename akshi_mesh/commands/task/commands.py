@@ -479,8 +479,9 @@ def get(
     answers.save_files(session, task, save, if_exists=if_exists, saved=saved)
     labelled = _label(session, task)
     steps = steps_of(session, task)
+    timeline = _timeline(session, task)
     if session.as_json:
-        more = {"labels": labelled, "steps": steps}
+        more = {"labels": labelled, "steps": steps, "timeline": timeline}
         result = {**task, **{key: value for key, value in more.items() if value}}
         output.print_json(result if save is None else {**result, "saved": saved})
         return
@@ -489,10 +490,12 @@ def get(
     output.print_table(
         [
             ("id      ", task["id"]),
+            ("message ", task["message_id"] or "-"),
             ("text    ", task["title"] or "-"),
             ("agent   ", _agent_of(task, _names(session))),
             ("state   ", TaskState(task["state"]).word),
             *([("outcome ", outcome)] if outcome else ()),
+            *([("stage   ", stage)] if (stage := _stage_of(task)) else ()),
             ("delivery", task["delivery"] + (f": {why}" if why else "")),
             ("created ", human.when(task["created_ms"])),
             ("expires ", human.when(task["expires_ms"])),
@@ -501,6 +504,10 @@ def get(
     )
     provenance = labelled.way if labelled else ()
     output.print_table(("provenance", step.what, step.in_words()) for step in provenance)
+    if timeline:
+        from akshi_mesh.presentation.timeline import timeline_rows
+
+        output.print_table(timeline_rows(timeline, is_in_doubt=task.get("outcome") == "unknown"))
     print_steps(steps)
     texts = list(filter(None, (trace, answers.text_of(session, task))))
     # Keeps the answer apart from the last step's output.
@@ -521,6 +528,27 @@ def _label(session: Session, task: TaskInfo) -> agents.LabelledTask | None:
         return None
 
 
+def _timeline(session: Session, task: TaskInfo) -> list[operations.TimelineEntry]:
+    if task["direction"] == "sent":  # only the agent's node has one
+        return []
+    try:
+        return session.call(operations.timeline, task["id"])
+    except Denied:  # the caller is an API client
+        return []
+
+
+def _stage_of(task: TaskInfo) -> str:
+    return "" if task["state"] == TaskState.COMPLETED else task.get("stage", "")
+
+
+def _state_of(task: TaskInfo) -> str:
+    """Return a task's state, and its outcome if the state does not show it."""
+    word = TaskState(task["state"]).word
+    if task.get("outcome") == "unknown":
+        return f"{word}, outcome unknown"
+    return f"{word}, rejected" if task.get("outcome") == "rejected" else word
+
+
 def list_tasks(
     session: Session,
     *,
@@ -528,31 +556,53 @@ def list_tasks(
         str | None,
         Option(metavar="STATE", help="Only tasks in this state: " + ", ".join(STATES) + "."),
     ] = None,
+    outcome: Annotated[
+        operations.Outcome | None,
+        Option(help="Only tasks with this outcome. A cancelled one is failed or unknown."),
+    ] = None,
+    paused: Annotated[
+        bool, Option("--paused", help="Only tasks that wait for `task resume`.")
+    ] = False,
+    waiting_over: Annotated[
+        str | None,
+        Option(metavar="TIME", help="Only unfinished tasks that were sent over TIME ago."),
+    ] = None,
     limit: Annotated[int, Option(min=1, max=10_000, help="Maximum number of tasks.")] = 20,
     before: Before = None,
 ) -> None:
     """List tasks, newest first.
 
-    Example: akshi-node task list --state failed
+    Example: akshi-node task list --outcome unknown
     """
     from sync.tasks.device_context import DeviceContext
 
     a2a = None if state is None else _a2a(state)
-    fetch = partial(session.call, operations.list_, state=a2a, limit=limit)
+    if outcome is not None and (paused or waiting_over is not None):
+        raise UsageError("an unfinished task has no outcome yet; leave out --outcome")
+    fetch = partial(
+        session.call,
+        operations.list_,
+        state=a2a,
+        outcome=outcome,
+        is_paused=paused,
+        waiting_over_s=None if waiting_over is None else span_s(waiting_over),
+    )
     tasks, more = page_at(fetch, before=before, limit=limit)
     names = _names(session)
 
     def row(task: TaskInfo) -> tuple[str, ...]:
         when = human.when(task["created_ms"])
-        word = TaskState(task["state"]).word
-        word += "" if task["final"] else f", {task['delivery']}"
+        word = _state_of(task)
+        if not task["final"]:
+            word += ", paused" if task.get("is_held") else f", {task['delivery']}"
         if not sys.stdout.isatty():  # scripts parse these columns
             return task["id"], when, task["direction"], word, _address(task, names)
         of_device = DeviceContext.parse(task["context_id"])
         name = of_device.name if of_device else task["context_id"]
         name = "-" if name == task["id"] else truncate(name, 16)
         text = truncate(" ".join(task["title"].split()), 40)
-        return task["id"][:8], when, word, _agent_of(task, names), name, text
+        stage = truncate(" ".join(_stage_of(task).split()), 24)
+        return task["id"][:8], when, word, _agent_of(task, names), name, text, stage
 
     session.rows(tasks, row, empty="no tasks")
     if more:
@@ -643,7 +693,7 @@ def resume(
 
 
 def _print_state(task: TaskInfo) -> None:
-    output.print_lines(f"{task['id']} is {TaskState(task['state']).word}")
+    output.print_lines(f"{task['id']} is {_state_of(task)}")
 
 
 def _print_cancelled(task: TaskInfo) -> None:

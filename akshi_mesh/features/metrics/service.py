@@ -113,7 +113,7 @@ def _of_tasks(now: NodeStatus) -> Iterator[str]:
 
 def _of_agents(agents: Sequence[Any]) -> Iterator[str]:
     for name, about, states in (
-        ("akshi_agent_tasks", "Unfinished tasks.", ("running", "waiting")),
+        ("akshi_agent_tasks", "Unfinished tasks.", ("running", "waiting", "parked")),
         ("akshi_agent_tasks_total", "Finished tasks.", ("completed", "failed")),
     ):
         rows = [

@@ -1,6 +1,7 @@
 """List and count tasks in small batches, to avoid blocking the event loop."""
 
 import heapq
+import json
 import math
 import re
 from collections import Counter, deque
@@ -16,10 +17,12 @@ import trio
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.task.operations import (
     AgentDay,
+    Outcome,
     TaskInfo,
     TaskPage,
     TaskSpan,
 )
+from akshi_mesh.features.task.outcome import outcome_of
 from sandbox.pacing.rate import LoopShare, settle
 from sync.clock import DAY_MS, Moment
 from sync.engine import SyncEngine
@@ -28,12 +31,13 @@ from sync.storage.database import Database
 from sync.tasks.lists import (
     MS_MAX,
     OPEN,
+    UNSUCCESSFUL,
     OfClient,
     Place,
     TaskLists,
     Wanted,
 )
-from sync.tasks.states import FINAL_STATES
+from sync.tasks.states import FINAL_STATES, TaskState
 from sync.tasks.views import Role, TaskView
 
 BATCH_ROWS: Final = 8  # tasks per query; each may have a large result
@@ -55,6 +59,7 @@ class TaskListing:
     _: KW_ONLY
     me: bytes
     info: Callable[[TaskView], TaskInfo]
+    is_held: Callable[[TaskView], bool]
     name_of: Callable[[bytes], str]
     clock: Callable[[], Moment]
 
@@ -107,6 +112,9 @@ class TaskListing:
         before_ms: int | None = None,
         before: str = "",
         is_brief: bool = False,
+        outcome: Outcome | None = None,
+        is_paused: bool = False,
+        waiting_over_s: float | None = None,
         limit: int,
     ) -> list[TaskInfo]:
         """Return the newest sent and received tasks that match the filters.
@@ -114,14 +122,25 @@ class TaskListing:
         A cursor holds a row number for each of the two tables, so that neither equal times nor new
         and deleted tasks can shift the next page.
         """
-        is_stored = state is None or state == OPEN or state in FINAL_STATES
-        wanted = Wanted(
-            MS_MAX if before_ms is None else before_ms,
-            agent,
-            text,
-            (state or "") if is_stored else OPEN,
-            is_brief,
-        )
+        before_ms = MS_MAX if before_ms is None else before_ms
+        if waiting_over_s is not None:
+            if not 0 <= waiting_over_s < math.inf:
+                raise BadRequest(f"waiting_over_s must be 0 or more seconds, not {waiting_over_s}")
+            sent_by_ms = max(0.0, self.clock().wall_ms - waiting_over_s * 1_000)
+            before_ms = min(before_ms, int(sent_by_ms))
+        is_open = is_paused or waiting_over_s is not None
+        stored_state = _stored_state(state, outcome, is_open=is_open)
+        wanted = Wanted(before_ms, agent, text, stored_state, is_brief)
+
+        def matches(view: TaskView) -> bool:
+            if state not in {None, OPEN, view.state} or (is_open and view.is_ended):
+                return False
+            if outcome is not None:
+                return view.is_ended and outcome == outcome_of(
+                    view, json.loads(view.result or "{}")
+                )
+            return not is_paused or self.is_held(view)
+
         sent_below, received_below = _parse_cursor(before)
         below: dict[Role, int] = {
             "sent": min(sent_below, self._lists.start("sent")),
@@ -139,7 +158,7 @@ class TaskListing:
                         role, wanted, limit=BATCH_ROWS, below=position, besides=self.me
                     )
                 rows = zip(page.tasks, page.numbers, strict=True)
-                found += [row for row in rows if state in {None, OPEN, row[0].state}]
+                found += [row for row in rows if matches(row[0])]
                 position = page.below
                 await share.settle()
             return found
@@ -204,6 +223,15 @@ class TaskListing:
             self._day_counts = [AgentDay(name, completed[name], failed[name]) for name in completed]
             self._day_counts_at = state
         return self._day_counts
+
+
+def _stored_state(state: str | None, outcome: Outcome | None, *, is_open: bool) -> str:
+    """Return the narrowest `Wanted.state` for these filters, so that SQL skips most other tasks."""
+    if state is not None:
+        return state if state in FINAL_STATES else OPEN
+    if outcome is not None:
+        return TaskState.COMPLETED if outcome == "completed" else UNSUCCESSFUL
+    return OPEN if is_open else ""
 
 
 def _parse_cursor(cursor: str) -> Place:

@@ -19,6 +19,8 @@ PATIENT_S = 3_600.0  # the timeout for long operations such as a replay
 BULK_MAX = 2_000  # tasks per bulk call; looking them all up takes a few milliseconds
 _VERBS = {"execute": "run", "other": "use"}  # the other step kinds are already verbs
 
+Outcome = Literal["completed", "rejected", "failed", "unknown"]
+
 
 class TaskQuestion(TypedDict):
     """A question from an agent that is waiting for a reply. `message` is the full A2A Message."""
@@ -54,6 +56,7 @@ class TaskInfo(TypedDict):
         never_ran: set if a sent task has ended, and is known not to have reached its agent.
         outcome: set once the task has ended. With ``rejected``, the agent or a person whom it
             asked said no. With ``unknown``, an action may or may not have happened.
+        stage: the first 200 characters of the agent's last progress text, if it has sent one.
     """
 
     id: str
@@ -83,6 +86,7 @@ class TaskInfo(TypedDict):
     step_count: NotRequired[int]
     never_ran: NotRequired[bool]
     outcome: NotRequired[Literal["completed", "rejected", "failed", "unknown"]]
+    stage: NotRequired[str]
     cursor: NotRequired[str]  # only from `list_`
     piece: NotRequired[str]  # only from `wait` with `shown`
 
@@ -187,6 +191,30 @@ class TaskSpan:
     state: str
     began_ms: int
     ended_ms: int | None
+
+
+class TimelineEntry(TypedDict):
+    """Something that a task did on this node. Its agent chose `name` and `detail`.
+
+    Attributes:
+        at_ms: when it began.
+        kind: an `approval` is a request to allow a call. A `gap` ends a timeline that is too long.
+        name: the step's function, the request's summary, the host function, or the subtask's agent.
+        status: running, done or failed. A step may also be unfinished, a call refused or unknown,
+            and a subtask awaited, rejected, cancelled or unknown. A decision or an approval is
+            waiting, approved, denied, expired or withdrawn.
+        detail: who answered the request, the call's target, or the subtask's title.
+        id: the ID of the request or the subtask.
+        node: the name of the subtask's node; `self` is this node.
+    """
+
+    at_ms: int
+    kind: Literal["step", "decision", "approval", "call", "subtask", "gap"]
+    name: str
+    status: str
+    detail: str
+    id: NotRequired[str]
+    node: NotRequired[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -808,13 +836,17 @@ async def list_(
     before_ms: int | None = None,
     before: str = "",
     is_brief: bool = False,
+    outcome: Outcome | None = None,
+    is_paused: bool = False,
+    waiting_over_s: float | None = None,
     limit: int,
 ) -> list[TaskInfo]:
     """List tasks, newest first, optionally filtered by `state`.
 
     `text` matches part of the title or a prefix of the id. For the next page, pass the last task's
     `cursor` as `before`. `before_ms` only filters by time, which several tasks can share.
-    `is_brief` omits the results.
+    `is_brief` omits the results. `is_paused` selects the tasks that wait for `resume`, and
+    `waiting_over_s` the unfinished ones that were sent more than that many seconds ago.
     """
     return await tasks.listing.listed(
         state=state,
@@ -823,6 +855,9 @@ async def list_(
         before_ms=before_ms,
         before=before,
         is_brief=is_brief,
+        outcome=outcome,
+        is_paused=is_paused,
+        waiting_over_s=waiting_over_s,
         limit=limit,
     )
 
@@ -831,6 +866,15 @@ async def list_(
 async def spans(tasks: TaskService, task_id: TaskId) -> list[TaskSpan]:
     """Return the timing of a task and of the subtasks sent from this node."""
     return tasks.listing.spans(tasks.task_id(task_id))
+
+
+@operations.reads(timeout_s=60.0)
+async def timeline(tasks: TaskService, task_id: TaskId) -> list[TimelineEntry]:
+    """Return a task's steps, decisions, approvals, calls and subtasks, oldest first.
+
+    Only the node that runs the task has them. Any other node returns an empty list.
+    """
+    return await tasks.timelines.of(tasks.task_id(task_id))
 
 
 @operations.reads()
@@ -890,7 +934,7 @@ async def watch(
     return tasks.watcher.watch(tasks.view(caller, task_id).id, after=after, pieces=pieces)
 
 
-@operations.reads()
+@operations.reads(timeout_s=60.0)
 async def why(
     tasks: TaskService,
     any_id: Annotated[str, "The full id. For a task, the first 8 digits are enough."],

@@ -1,8 +1,9 @@
 """Classify how a task ended, once for every surface. Spec: docs/spec/tasks.md#three-outcomes."""
 
 from collections.abc import Mapping
-from typing import Any, Literal
+from typing import Any
 
+from akshi_mesh.features.task.operations import Outcome
 from akshi_mesh.storage.reason_texts import is_interrupted_call
 from sandbox.errors import REJECTED_CODE
 from sync.tasks.mail import ACCEPTED_EARLIER
@@ -10,9 +11,7 @@ from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView
 
 
-def outcome_of(
-    view: TaskView, result: Mapping[str, Any] | None
-) -> Literal["completed", "rejected", "failed", "unknown"]:
+def outcome_of(view: TaskView, result: Mapping[str, Any] | None) -> Outcome:
     """Return the outcome of an ended task, whose parsed A2A Task is `result`."""
     if view.state is TaskState.COMPLETED:
         return "completed"

@@ -46,6 +46,7 @@ from akshi_mesh.features.task.operations import (
     TaskPage,
     TaskQuestion,
     TaskReplayed,
+    TimelineEntry,
     Turn,
     Why,
 )
@@ -55,6 +56,7 @@ from akshi_mesh.features.task.posts.store import SCHEMA as POSTS_SCHEMA
 from akshi_mesh.features.task.removal import TaskRemover
 from akshi_mesh.features.task.steps import StepAdapter, as_shown
 from akshi_mesh.features.task.talk import ConversationAdapter
+from akshi_mesh.features.task.timeline import TaskTimelines
 from akshi_mesh.features.task.waits import WaitReporter
 from akshi_mesh.features.task.watch import TaskWatcher
 from akshi_mesh.features.task.why import ID_DIGITS, Explainer
@@ -130,6 +132,7 @@ class TaskService:
     bulk: BulkTasks = field(init=False)  # set by `build`
     kept: OwnConversations = field(init=False)  # set by `build`
     remover: TaskRemover = field(init=False)  # set by `build`
+    timelines: TaskTimelines = field(init=False)  # set by `build`
     confirmations: TaskConfirmations = field(init=False)  # set by `build`
 
     def __post_init__(self) -> None:
@@ -139,6 +142,7 @@ class TaskService:
             self.mesh,
             me=self._me,
             info=self._info,
+            is_held=self.explainer.is_held,
             name_of=self.name_of,
             clock=self.clock,
         )
@@ -699,6 +703,8 @@ class TaskService:
             info["refused_sender"] = sender
         if count := self.mesh.tasks.views.steps.count(view.id):
             info["step_count"] = count
+        if view.stage:
+            info["stage"] = view.stage
         if view.never_ran:
             info["never_ran"] = True
         if view.is_ended:
@@ -728,7 +734,10 @@ class TaskService:
         task_id = self.task_id(any_id)
         with suppress(UnknownTask):  # `of_task` also explains tasks that were rejected
             await self.explainer.renew(self.mesh.tasks.views.get(task_id))
-        return self.explainer.of_task(task_id)
+        timeline: list[TimelineEntry] = []
+        with suppress(UnknownTask):
+            timeline = await self.timelines.of(task_id)
+        return self.explainer.of_task(task_id, timeline)
 
 
 def report_waits(
@@ -798,6 +807,7 @@ def build(
     service.bulk = BulkTasks(node, submit=service.submit, info=service.shown, approvals=questions)
     service.kept = _own_conversations(node, service.find)
     service.remover = TaskRemover(service.kept, service.task_id, node.receipts.find)
+    service.timelines = TaskTimelines(node, supervisor)
     service.confirmations = _confirmations(node)
     _set_ports(node, service)
     node.client_removed.insert(0, service.release)

@@ -1,5 +1,6 @@
 """Explain why a task is waiting or was refused, and suggest a command to fix it."""
 
+import json
 from collections.abc import (
     Awaitable,
     Callable,
@@ -13,11 +14,14 @@ from akshi_mesh.api.errors import NotFound
 from akshi_mesh.context.providers import Providers
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, own_grantees
 from akshi_mesh.features.task.operations import (
+    TimelineEntry,
     Why,
 )
+from akshi_mesh.features.task.outcome import outcome_of
 from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import MARK, TRACEBACK, escape_text
 from akshi_mesh.presentation.questions import reply_command
+from akshi_mesh.presentation.timeline import describe_subtask, timeline_rows
 from akshi_mesh.storage.reason_texts import missing_right_in, missing_scope_in, missing_trust_in
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.transport.limits import THROUGH
@@ -55,6 +59,7 @@ _DELIVERY_TEXTS = {
     "refused": "the peer refused it",
 }
 ID_DIGITS = 64
+AWAITED_MAX = 10  # subtasks that `why` names one by one
 
 
 def quoted(name: str, words: str) -> str:
@@ -157,7 +162,9 @@ def sent(facts: Facts, peer: str) -> list[str]:
         f"by call {facts['made_by_call']} of task {made}" if made else "",
         _DELIVERY_TEXTS[str(facts.get("delivery", facts["counted"]))],
         _state(facts),
-        "it is being cancelled" if facts["cancel_asked"] else "",
+        "it is being cancelled"
+        if facts["cancel_asked"] and facts["state"] not in FINAL_STATES
+        else "",
         f"the link to {peer} is {facts['link']}" if waits else "",
         quoted(peer, str(facts["held_back"])) if facts["held_back"] else "",
         f"delivery attempts without a response: {facts['attempts']}" if facts["attempts"] else "",
@@ -191,12 +198,30 @@ def received(facts: Facts, peer: str) -> list[str]:
         f"sent by {peer} to agent {facts['agent']}",
         f"rejected on arrival: {turned}" if turned else "",
         _state(facts),
-        "it is being cancelled" if facts["cancel_asked"] else "",
+        "it is being cancelled" if facts["cancel_asked"] and not ended else "",
         delivered if ended and not turned else "",
         "" if ended or facts["agent_ready"] else not_ready,
         "" if ended or has_begun else f"tasks waiting for this agent: {facts['waiting_for_agent']}",
         "" if ended else _expiry(facts),
     ]
+
+
+def _insights(view: TaskView, timeline: Sequence[TimelineEntry]) -> list[str]:
+    """Return unescaped lines on a task's awaited subtasks, stage, outcome and timeline."""
+    awaited = [entry for entry in timeline if entry["status"] == "awaited"]
+    lines = [f"it waits for {describe_subtask(entry)}" for entry in awaited[:AWAITED_MAX]]
+    if len(awaited) > AWAITED_MAX:
+        lines.append(f"it waits for {human.plural(len(awaited) - AWAITED_MAX, 'more subtask')}")
+    if view.stage and view.state is not TaskState.COMPLETED:
+        lines.append(f"stage: {view.stage}")
+    outcome = outcome_of(view, json.loads(view.result or "{}")) if view.is_ended else None
+    if outcome == "unknown":
+        lines.append("outcome unknown: find out before you send it again")
+        lines.append(f"its message ID is {view.message_id}")
+    elif outcome == "rejected":
+        lines.append("rejected: the agent, or a person whom it asked, said no")
+    rows = timeline_rows(timeline, is_in_doubt=outcome == "unknown")
+    return lines + ["  ".join(filter(None, row)) for row in rows]
 
 
 def _marked_lines(text: str) -> list[str]:
@@ -520,7 +545,7 @@ class Explainer:
         """
         return await self._entry(any_id) or self._other_envelope(any_id)
 
-    def of_task(self, task_id: bytes) -> Why:
+    def of_task(self, task_id: bytes, timeline: Sequence[TimelineEntry] = ()) -> Why:
         """Explain a task's status, or why it was refused. Raises NotFound."""
         try:
             facts = self.mesh.tasks.views.why(task_id, self.clock())
@@ -544,6 +569,7 @@ class Explainer:
             self._waits_for_agent(view)[0],
         ]
         lines = [line for text in story if text for line in _marked_lines(text)]
+        lines += map(escape_text, _insights(view, timeline))
         command = self.trust.command_for(view.peer) if view.role == "received" else ""
         hint = self.briefly(view)[1] or hint_for_owner(view, agents=self.agents, command=command)
         if str(facts.get("held_back", "")).startswith(CLOCK_AHEAD):

@@ -16,7 +16,7 @@ from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.features.task import operations
-from akshi_mesh.features.task.operations import TaskInfo, TaskSpan, TaskState
+from akshi_mesh.features.task.operations import TaskInfo, TaskSpan, TaskState, TimelineEntry
 from akshi_mesh.gateways.dashboard.host_calls import DOES, ShownCall, host_calls
 from akshi_mesh.gateways.dashboard.messages import diff_in, file_in, path_of, shown_parts
 from akshi_mesh.gateways.dashboard.refusals import offers_of_task
@@ -28,9 +28,32 @@ PAGE: Final = 50
 LANES_MAX: Final = 12
 RECORDS_MAX: Final = 300
 AFTER_MS: Final = 60_000  # the other node signs the result after the task has ended
-STATES: Final = {"open": "unfinished"} | {
-    state: state.label for state in TaskState if state.is_final
+# The choices of the list's filter, as (label, arguments of `list_`). Except for the first, each
+# finds exactly the rows that have its label.
+FILTERS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
+    "open": ("unfinished", {"state": "open"}),
+    "paused": ("paused", {"is_paused": True}),
+    TaskState.COMPLETED: (TaskState.COMPLETED.label, {"state": TaskState.COMPLETED}),
+    **{
+        state: (state.label, {"state": state, "outcome": "failed"})
+        for state in (TaskState.FAILED, TaskState.CANCELED, TaskState.REJECTED)
+    },
+    "rejected": ("rejected", {"outcome": "rejected"}),
+    "unknown": ("outcome unknown", {"outcome": "unknown"}),
 }
+# The badge for each status in a timeline, as (style, label). Others are warnings with their name.
+_BADGES: Final = {
+    "done": ("fine", "done"),
+    "approved": ("fine", "approved"),
+    "running": ("fine", "in progress"),
+    "awaited": ("fine", "in progress"),
+    "waiting": ("you", "waiting for you"),
+    "failed": ("bad", "failed"),
+    "denied": ("bad", "denied"),
+    "expired": ("bad", "no answer"),
+    "unknown": ("warn", "outcome unknown"),
+}
+_SHOWN_AS_ENTRIES: Final = ("step.end", "task.decide")  # host functions
 _KINDS: Final = {"normal": "fine", "warning": "warn", "error": "bad"}  # badge styles
 
 
@@ -66,7 +89,7 @@ def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, An
     is_held = task.get("is_held", False)
     if task["id"] in asking or is_held:
         kind = "you"
-        label = "waiting for you"
+        label = "paused" if is_held else "waiting for you"
         icon = ""
     elif not task["final"] and task["why"]:
         kind = "warn"
@@ -86,6 +109,7 @@ def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, An
         **task,
         "title": title_of(task),
         "is_held": is_held,
+        "stage": "" if state is TaskState.COMPLETED else task.get("stage", ""),
         "kind": kind,
         "words": label,
         "icon": icon,
@@ -121,9 +145,10 @@ async def latest(view: View) -> list[dict[str, Any]]:
 async def tasks(view: View) -> Response:
     wanted = {name: view.query.get(name, "").strip() for name in ("text", "agent", "state")}
     before = view.query.get("before", "")
+    _, chosen = FILTERS.get(wanted["state"], ("", {"state": None}))
     found = await view.call(
         operations.list_,
-        state=wanted["state"] if wanted["state"] in STATES else None,
+        **chosen,
         agent=wanted["agent"],
         text=wanted["text"],
         before=before if re.fullmatch(r"[0-9]{1,18}\.[0-9]{1,18}", before) else "",
@@ -140,7 +165,7 @@ async def tasks(view: View) -> Response:
         wanted=wanted,
         is_filtered=any(wanted.values()) or bool(before),
         older=older and urlencode(older),
-        states=STATES,
+        states={key: label for key, (label, _) in FILTERS.items()},
         agents=agents,
         targets=agents + [f"{peer['name'] or peer['did']}/" for peer in view.node["peers"]],
     )
@@ -183,6 +208,7 @@ async def task(view: View) -> Response:
     info = await view.call(operations.get, view.path["id"])
     spans = await view.call(operations.spans, info["id"])
     lines = await records_of(view, spans)
+    entries = await view.call(operations.timeline, info["id"])
     asking = await asking_tasks(view)
     steps = await view.call(operations.steps, info["id"]) if info.get("step_count") else []
     parts, text = _question_or_result(info)
@@ -201,7 +227,7 @@ async def task(view: View) -> Response:
         is_signed=any(line["event"] == "receipt" for line in lines),
         offers=await offers_of_task(view, info, lines),
         labelled=await view.call(agents_operations.task_label, bytes.fromhex(info["id"])),
-        line=Timeline.of(spans, host_calls(lines), has_steps=bool(steps)),
+        line=Timeline.of(spans, host_calls(lines), entries, has_steps=bool(steps)),
     )
     return await trio.to_thread.run_sync(page)  # a long result takes time to escape
 
@@ -256,7 +282,7 @@ class Lane:
 
 @dataclass(frozen=True, slots=True)
 class LineStep:
-    """One host call or subtask, as a row in the table next to a task's timeline chart."""
+    """One step, decision, call or subtask, as a row in the table below a task's chart."""
 
     after: str
     agent: str
@@ -280,7 +306,12 @@ class Timeline:
 
     @classmethod
     def of(
-        cls, spans: Sequence[TaskSpan], calls: Sequence[ShownCall], *, has_steps: bool = False
+        cls,
+        spans: Sequence[TaskSpan],
+        calls: Sequence[ShownCall],
+        entries: Sequence[TimelineEntry] = (),
+        *,
+        has_steps: bool = False,
     ) -> Timeline:
         began = min(span.began_ms for span in spans)
         known = [span.ended_ms or span.began_ms for span in spans]
@@ -324,15 +355,22 @@ class Timeline:
             [(1 + 98 * part / 4, took((ended - began) * part // 4)) for part in range(5)],
             border_y=min(others) - 36 if others and is_mixed else 0,
             height=max(lane.y for lane in lanes.values()) + 34,
-            steps=_steps(spans, calls, began, has_steps=has_steps),
+            steps=_steps(spans, calls, entries, began, has_steps=has_steps),
             left_out=len(names) - len(shown),
         )
 
 
 def _steps(
-    spans: Sequence[TaskSpan], calls: Sequence[ShownCall], began: int, *, has_steps: bool
+    spans: Sequence[TaskSpan],
+    calls: Sequence[ShownCall],
+    entries: Sequence[TimelineEntry],
+    began: int,
+    *,
+    has_steps: bool,
 ) -> list[LineStep]:
-    """Return the table rows of a task's timeline: its agents' calls and subtasks, oldest first.
+    """Return the table rows of a task's timeline, oldest first.
+
+    They are the steps and decisions in `entries`, and the `calls` of the task and its subtasks.
 
     Times are relative to `began`. If the agent reported its own progress steps (`has_steps`),
     progress calls are omitted and downloads are collapsed into one row.
@@ -341,7 +379,11 @@ def _steps(
         span.id: span.agent if span.node == "self" else f"{span.agent} on {span.node}"
         for span in spans
     }
-    steps = []
+    steps = [
+        (entry["at_ms"], _entry_row(entry, spans[0].agent, began))
+        for entry in entries
+        if entry["kind"] in ("step", "decision", "gap")
+    ]
     if has_steps:
         calls, folded = fold_downloads([call for call in calls if call.function != "task.progress"])
         if folded is not None:
@@ -352,19 +394,37 @@ def _steps(
     for call in calls:
         if call.function == "a2a.send" and call.kind == "fine":
             continue  # the subtask gets its own row below
+        is_entry = call.function in _SHOWN_AS_ENTRIES and call.task_id == spans[0].id
+        if is_entry and call.verdict not in ("refused", "failed"):
+            continue
         who = agents.get(call.task_id, call.agent)
         does = DOES[call.function] if call.kind == "fine" else f"tried to {call.does}"
         after = took(max(0, call.at_ms - began))
         steps.append((call.at_ms, LineStep(after, who, does, call.what, call.kind, call.verdict)))
+    statuses = {entry.get("id"): entry["status"] for entry in entries}
     for span in spans[1:]:
         state = TaskState(span.state)
         kind = _KINDS[state.severity]
         words = state.label
+        if statuses.get(span.id) in ("unknown", "rejected"):
+            kind, words = _badge(statuses[span.id])
         maker = agents.get(span.made_by, "")
         what = f"asked {agents[span.id]}"
         after = took(max(0, span.began_ms - began))
         steps.append((span.began_ms, LineStep(after, maker, what, title_of(span), kind, words)))
     return [step for _, step in sorted(steps, key=lambda pair: pair[0])]
+
+
+def _entry_row(entry: TimelineEntry, agent: str, began: int) -> LineStep:
+    what = {"step": "ran the step", "decision": "asked for a decision"}.get(entry["kind"], "")
+    if entry["detail"]:  # the voters precede the agent's text, which could imitate them
+        what += f", answered {entry['detail']}:"
+    after = took(max(0, entry["at_ms"] - began))
+    return LineStep(after, agent, what, entry["name"], *_badge(entry["status"] or "incomplete"))
+
+
+def _badge(status: str) -> tuple[str, str]:
+    return _BADGES.get(status, ("warn", status))
 
 
 ROUTES = (

@@ -37,6 +37,7 @@ STATE: Any = {
         {
             **AGENT,
             "tasks_waiting": 2,
+            "tasks_parked": 5,
             "tasks_completed": 7,
             "tasks_failed": 1,
             "restarts": 0,
@@ -68,6 +69,7 @@ def test_metrics_lines_are_well_formed_and_omit_untrusted_text(tmp_path: Path) -
     assert "script" not in text
     for line in (
         'akshi_agent_tasks{agent="clerk",state="waiting"} 2',
+        'akshi_agent_tasks{agent="clerk",state="parked"} 5',
         'akshi_agent_calls_total{agent="clerk",answer="allowed"} 1',
         'akshi_peer_round_trip_seconds{peer="p0"} 0.0025',
         'akshi_spent_today{agent="clerk",currency="EUR"} 1.25',

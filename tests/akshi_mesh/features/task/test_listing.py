@@ -15,9 +15,15 @@ from sync.tasks.conversations import account_of_client
 from tests.akshi_mesh.features.pool.world import now, open_world
 
 
-def lister(site, info=lambda view: {"id": view.id}):
+def lister(site, info=lambda view: {"id": view.id}, held=()):
     tasks = listing.TaskListing(
-        site.database, site.engine, me=site.me, info=info, name_of=str, clock=now
+        site.database,
+        site.engine,
+        me=site.me,
+        info=info,
+        is_held=lambda view: view.id in held,
+        name_of=str,
+        clock=now,
     )
     return partial(tasks.listed, state=None)
 
@@ -66,6 +72,27 @@ async def test_listing_yields_by_time(autojump_clock, monkeypatch, row_s, steps)
         world.nursery.start_soon(tick)
         found = await lister(ann, lambda _view: {"step": len(ticks)})(limit=20)
     assert len({task["step"] for task in found}) in steps
+
+
+async def test_filters_find_paused_old_and_doubtful_tasks(autojump_clock):
+    async with open_world() as world:
+        ann, (bob,) = await world.pool(1)
+        old, paused = (ann.submit(peer=bob.me) for _ in range(2))
+        await trio.sleep(0.05)
+        ann.submit(peer=bob.me)
+        withdrawn = ann.submit(peer=bob.me)
+        ann.cancel_task(withdrawn)  # it has left, but is not acknowledged
+        listed = partial(lister(ann, lambda view: {"id": view.id}, held={paused}), limit=9)
+
+        async def ids(**filters):
+            return [task["id"] for task in await listed(**filters)]
+
+        assert await ids(outcome="unknown") == [withdrawn]
+        assert await ids(outcome="completed") == []
+        assert await ids(is_paused=True) == [paused]
+        assert await ids(waiting_over_s=0.03) == [paused, old]
+        with pytest.raises(BadRequest):
+            await ids(waiting_over_s=-1)
 
 
 async def test_cursor_gives_each_conversation_once(autojump_clock):

@@ -33,7 +33,7 @@ UNUSED: Any = SimpleNamespace()
 SERVICES: dict[str, Any] = dict.fromkeys(
     ("trust", "agents", "wait_changed", "commit", "name_of", "clock"),
     UNUSED,
-) | {"explainer": SimpleNamespace(placed=lambda _view, text: text)}
+) | {"explainer": SimpleNamespace(placed=lambda _view, text: text, is_held=None)}
 
 
 def info(state: str = "TASK_STATE_COMPLETED", *, final: bool = True) -> TaskInfo:
@@ -78,7 +78,7 @@ class FixedTasks:
 
     def __init__(self) -> None:
         self.asked: list[tuple[object, ...]] = []
-        self.listing = self.watcher = self
+        self.listing = self.watcher = self.timelines = self
 
     async def send(
         self,
@@ -122,6 +122,9 @@ class FixedTasks:
         self.task_id(task_id)
         state = "TASK_STATE_COMPLETED"
         return [TaskSpan(TASK_ID, "", "bob", "reader", "how is the weather", state, 1_000, 2_000)]
+
+    async def of(self, _task_id: bytes) -> list[Any]:
+        return []
 
     async def today(self) -> list[AgentDay]:
         return [AgentDay("reader", completed=3, failed=1)]

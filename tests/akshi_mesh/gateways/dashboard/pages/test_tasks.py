@@ -8,7 +8,7 @@ from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskSpan
 from akshi_mesh.gateways.dashboard.host_calls import host_calls
-from akshi_mesh.gateways.dashboard.pages.tasks import LANES_MAX, Timeline
+from akshi_mesh.gateways.dashboard.pages.tasks import FILTERS, LANES_MAX, Timeline, row
 from tests.akshi_mesh.gateways.dashboard.pages.world import (
     MADE,
     RECORD,
@@ -103,3 +103,32 @@ async def test_task_pages_tell_doubt_from_a_rejection_and_a_failure(
     assert f"{label}</span>" in table.lower()
     assert ("Find out before you send it again" in page) == (outcome == "unknown")
     assert ("Why it failed" in page) == (outcome == "failed")
+
+
+@pytest.mark.parametrize("choice", [choice for choice in FILTERS if choice != "open"])
+def test_filter_has_the_label_of_the_rows_that_it_finds(choice: str) -> None:
+    label, asked = FILTERS[choice]
+    info: Any = {
+        **TASK_INFO,
+        "state": asked.get("state", "TASK_STATE_FAILED"),
+        "outcome": asked.get("outcome"),
+        "is_held": choice == "paused",
+        "final": choice != "paused",
+    }
+    assert row(info, {}, set())["words"] == label
+
+
+def test_timeline_has_each_step_and_decision_once_and_a_subtask_in_doubt() -> None:
+    ended: Any = {**RECORD, "event": "done", "function": "step.end"}
+    entries: Any = [
+        {"at_ms": 1_010, "kind": "step", "name": "pay", "status": "done", "detail": ""},
+        {"at_ms": 1_020, "kind": "decision", "name": "Ship?", "status": "denied", "detail": "by a"},
+        {"at_ms": 1_050, "kind": "subtask", "id": MADE, "status": "unknown"},
+    ]
+    spans = [span(TASK, "self", "clerk", 1_000, 1_200), span(MADE, "bob", "echo", 1_050, 1_150)]
+    line = Timeline.of(spans, host_calls([ended]), entries)
+    assert [(step.detail, step.verdict) for step in line.steps] == [
+        ("pay", "done"),
+        ("Ship?", "denied"),
+        ("hello", "outcome unknown"),
+    ]

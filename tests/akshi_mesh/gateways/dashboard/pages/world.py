@@ -78,6 +78,8 @@ TASK_INFO = {
     "wait_reason": "",
     "final": False,
     "why": EVIL,
+    "stage": EVIL,
+    "message_id": EVIL,
     "hint": "",
     "text": f"{EVIL}\n{EVIL}",
     "created_ms": 1_000,
@@ -141,6 +143,10 @@ def hostile_node() -> FakeApi:
             task.list_: [TASK_INFO],
             task.get: TASK_INFO,
             task.spans: spans,
+            task.timeline: [
+                {"at_ms": 1_020, "kind": kind, "name": EVIL, "status": "done", "detail": EVIL}
+                for kind in ("step", "decision")
+            ],
             agents.task_label: None,
             task.today: [AgentDay("clerk", 4, 1)],
             task.send: TASK_INFO,
