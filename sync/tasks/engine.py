@@ -62,7 +62,7 @@ from sync.tasks.messages import CLOCK_AHEAD, Disposition, ReceiptBody
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.pools import OrderQueue
 from sync.tasks.questions import Asking, NewReply, Replying
-from sync.tasks.receiver import TaskReceiver
+from sync.tasks.receiver import BY_SENDER, TaskReceiver
 from sync.tasks.rows import Outgoing
 from sync.tasks.sender import NewTask, TaskSender
 from sync.tasks.stages import stage_of
@@ -130,6 +130,7 @@ class TaskEngine:
             lifetimes=lifetimes,
             cancel_made_by=self._sender.cancel_made_by,
         )
+        self.cleanups = self.receiver.cleanups
         self.placing = self._sender.placing
         self.abandon = self._sender.abandon
         self.views = TaskViews(store, outbox, clock, self.receiver, self._sender.previews)
@@ -310,6 +311,8 @@ class TaskEngine:
             MalformedTask: The parts or IDs are not valid A2A 1.0.
         """
         task_id, effects = self._sender.submit(order, now, prefetch=prefetch)
+        if order.origin is not None:
+            self.cleanups.note_subtask(order.origin.task_id, order.origin.call)
         expires_ms = order.expires_ms or now.wall_ms + self._limits.life_ms
         self._note_task(expires_ms, now)
         return task_id, effects
@@ -323,6 +326,13 @@ class TaskEngine:
             UnknownTask: this node did not send the task.
         """
         return self._sender.cancel(task_id, now)
+
+    def abort(self, task_id: bytes, why: str, now: Moment) -> list[Effect]:
+        """Like `cancel`, but a task that this node sent to itself ends without its cleanup."""
+        effects = self.cancel(task_id, now)
+        if (received := self._store.received.get(task_id)) is not None:
+            effects += self.receiver.abort(received, why, now)
+        return effects
 
     def renew(self, task_id: bytes, now: Moment, *, is_held: bool) -> bool:
         """Extend a task that this node sent to itself, if downtime or a clock jump expired it.
@@ -437,7 +447,7 @@ class TaskEngine:
         """
         unfinished = self._store.sent.release(client)
         self._store.conversations.close(account_of_client(client))
-        return [effect for task_id in unfinished for effect in self.cancel(task_id, now)]
+        return [effect for task_id in unfinished for effect in self.abort(task_id, BY_SENDER, now)]
 
     def quota_used(self, peer: bytes) -> float:
         """Return the fraction of `received_rows_max` that the tasks from `peer` occupy."""
@@ -608,7 +618,7 @@ class TaskEngine:
 
     def _text_written(self, written: TextWritten, now: Moment) -> list[Effect]:
         task = self._store.received.get(written.task_id)
-        if task is None or task.finished_ms is not None:
+        if task is None or task.finished_ms is not None or task.cancel:
             return []
         return self._previews.add(task.id, task.peer, written.offset, written.text, now)
 

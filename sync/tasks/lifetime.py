@@ -145,7 +145,7 @@ def has_arrived(task: SentTask) -> bool:
 
 def received_expiry_ms(task: ReceivedTask, store: TaskStore, *, is_running: bool) -> int:
     """Return when a received task expires, which is later once it has begun."""
-    if task.finished_ms is not None or task.extends_to_ms <= task.expires_ms:
+    if task.finished_ms is not None or task.cancel or task.extends_to_ms <= task.expires_ms:
         return task.expires_ms
     has_begun = (
         is_running

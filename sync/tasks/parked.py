@@ -100,6 +100,12 @@ class ParkedTasks:
             self.has_woken |= bool(self._db.changes())
         self.on_wake(key)
 
+    def wake_task(self, task_id: bytes) -> None:
+        """Wake one task, whatever it waits for. Do nothing if it is not parked."""
+        sql = "UPDATE tasks_parked SET until_ms = ? WHERE task_id = ?"
+        self._db.execute(sql, (_WOKEN_MS, task_id))
+        self.has_woken |= bool(self._db.changes())
+
     def due(self, agent: str, now_ms: int, limit: int) -> list[bytes]:
         """Return the IDs of the agent's parked (suspended) tasks that are ready to resume.
 

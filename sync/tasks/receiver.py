@@ -18,6 +18,7 @@ from sync.clock import Moment
 from sync.errors import MalformedTask
 from sync.hook import Hook
 from sync.tasks import messages
+from sync.tasks.cleanups import EXPIRED, NO_REPLY, Cleanups, outcome_after_cleanup
 from sync.tasks.delegated import is_from_client
 from sync.tasks.dialogue import (
     in_context,
@@ -63,11 +64,13 @@ from sync.tasks.used_ids import UsedIds
 
 RESULT_BYTES_MAX = BODY_BYTES_MAX - 2_048  # leaves space for ids, state and time of the A2A Task
 WHY_CHARACTERS_MAX = 2_000  # longer failure reasons are truncated
-NO_REPLY = "the task expired before its question got a reply"
+BY_SENDER = "cancelled by its sender"
+BY_OWNER = "cancelled on its agent's node"
 _GONE = Failed(
     "unknown",
     "the message id was already used by a task whose result is no longer stored, so nothing ran",
 )
+NOT_UNDONE = ", and were not undone"  # in a task's `steps_note`
 _PURGE_ROWS = 500  # rows deleted in one transaction
 _FREED_ROWS = 64  # rows cleared in one transaction: up to 4 MB
 
@@ -112,6 +115,7 @@ class TaskReceiver:
         self.devices = OwnDevices(store.conversations, me=me)
         self.asking = Asking(store, outbox, limits, policy, self.devices)
         self.previews = OutgoingPreviews(outbox)
+        self.cleanups = Cleanups(store)
         self._used_ids = UsedIds(store.database, mac, limits, "received")
         # Results up to this size are never dropped, since even the maximum number fits the quota.
         self._short_bytes = limits.kept_bytes_max // limits.received_rows_max
@@ -143,6 +147,7 @@ class TaskReceiver:
         """Reset the scheduling state, and start any queued tasks that have a free slot."""
         self.rolled_back()
         self._started_rows.clear()
+        self.cleanups.due()  # so that no task pays for the query
         return self._restart_queues(self._ready_agents, now)
 
     def rolled_back(self) -> None:
@@ -269,13 +274,25 @@ class TaskReceiver:
         if task.peer != envelope.author:
             raise MalformedTask("received a cancellation from a node that did not send the task")
         self._acknowledge(envelope, Disposition.DONE, "", now)
-        return self._stop(task, "cancelled by its sender", now)
+        return self.cancel_here(task, now, why=BY_SENDER)
 
-    def cancel_here(
-        self, task: ReceivedTask, now: Moment, *, why: str = "cancelled on its agent's node"
-    ) -> list[Effect]:
-        """Cancel, on the owner's behalf, a paused task or one from their own devices."""
-        return self._stop(task, why, now)
+    def cancel_here(self, task: ReceivedTask, now: Moment, *, why: str = BY_OWNER) -> list[Effect]:
+        """Cancel a task. If it may have something to undo, it ends after its cleanup."""
+        if self.cleanups.is_needed(task):
+            return self._begin_cleanup(task, why, now) + self._fill_slots(task.agent, now)
+        return [] if task.cancel else self._stop(task, why, now)
+
+    def abort(self, task: ReceivedTask, why: str, now: Moment) -> list[Effect]:
+        """End a task, and its subtasks on this node, without any cleanup."""
+        if task.finished_ms is not None:
+            return []
+        self.cleanups.skip(task)
+        subtasks = self.cleanups.awaited(task.id)
+        effects = self._stop(task, why, now)
+        for subtask_id in subtasks:
+            if (subtask := self._store.received.get(subtask_id)) is not None:
+                effects += self.abort(subtask, BY_SENDER, now)
+        return effects
 
     def acknowledged(self, result: Outgoing) -> None:
         """Handle the peer's acknowledgment of a result."""
@@ -353,8 +370,17 @@ class TaskReceiver:
         task = self._leave(task_id)
         if task.finished_ms is not None:
             return []
-        if isinstance(outcome, Cancelled):
+        if self.cleanups.is_settling(task):
+            if isinstance(outcome, Cancelled):
+                return self._settle(task, now, label) + self._fill_slots(task.agent, now)
+            self.cleanups.close(task.id)  # it has ended by itself before it was told
+        elif task.id in self.cleanups.due() and not isinstance(outcome, Completed):
+            problem = f": {outcome.why}" if isinstance(outcome, Failed) else ""
+            outcome = outcome_after_cleanup(task, f"its cleanup did not finish{problem}")
+        elif isinstance(outcome, Cancelled):
             outcome = Cancelled(task.reason or outcome.why)
+        elif isinstance(outcome, Failed) and task.latest_expiry_ms <= now.wall_ms:
+            self.cleanups.skip(task)  # it was killed at its expiry, before `sweep` ran
         return [*self._finish(task, outcome, now, label), *self._fill_slots(task.agent, now)]
 
     def parked(self, task_id: bytes, now: Moment) -> list[Effect]:
@@ -367,7 +393,8 @@ class TaskReceiver:
         task = self._leave(task_id)
         if task.agent in self._removed and task.finished_ms is None:
             return self._finish_idle(task, self._removed[task.agent], now)
-        effects = self._stop(task, task.reason, now) if task.cancel else []
+        is_stopped = task.cancel and task.id not in self.cleanups.due()
+        effects = self._stop(task, task.reason, now) if is_stopped else []
         return effects + self._fill_slots(task.agent, now)
 
     def _leave(self, task_id: bytes) -> ReceivedTask:
@@ -438,7 +465,7 @@ class TaskReceiver:
             if task.peer == peer and not is_final and task.id not in self._running:
                 continue
             if task.peer == peer or any(hop.partition("/")[0] == lost for hop in task.chain):
-                effects += self._stop(task, "its sender is no longer trusted", now)
+                effects += self.abort(task, "its sender is no longer trusted", now)
         return effects
 
     def rights_changed(self, peer: bytes, now: Moment) -> list[Effect]:
@@ -452,7 +479,7 @@ class TaskReceiver:
         for task in self._listed(self._store.received.unfinished_of(peer)):
             reason = self._why_not_allowed(task)
             if reason is not None and (task.id in self._running or not may_renew):
-                effects += self._stop(task, f"no longer allowed: {reason}", now)
+                effects += self.abort(task, f"no longer allowed: {reason}", now)
         return effects + self._restart_queues(self._await_renewal.pop(peer, ()), now)
 
     def free(self) -> bool:
@@ -470,15 +497,19 @@ class TaskReceiver:
         return bool(self._to_free)
 
     def sweep(self, now: Moment) -> list[Effect]:
-        """End the waiting tasks that have expired. Running tasks are stopped by the sandbox."""
+        """Expire tasks. The sandbox stops the running ones that need no cleanup."""
         agents = self._maybe_expired
         self._maybe_expired = set()
         effects = self._restart_queues(agents, now)  # the clock may have been corrected
         clock_ms = self._clock.settled_ms(now)
         for overdue in self._listed(self._store.received.overdue(clock_ms)):
             task = self._extended(overdue, now)
-            if task.expires_ms <= clock_ms and task.id not in self._running:
+            if task.expires_ms > clock_ms or task.finished_ms is not None:
+                continue
+            if task.id not in self._running or self.cleanups.is_needed(task):
                 effects += self._expire(task, now)
+            if task.id in self.cleanups.due():
+                effects += self._fill_slots(task.agent, now)
         return effects
 
     def purge(self, now: Moment) -> bool:
@@ -758,7 +789,9 @@ class TaskReceiver:
 
     def _start(self, row: ReceivedTask, now: Moment) -> list[Effect]:
         row = self._extended(row, now)
-        if row.cancel:
+        if self.cleanups.is_settling(row):
+            return self._settle(row, now)
+        if row.cancel and row.id not in self.cleanups.due():
             return self._finish_idle(row, Cancelled(row.reason), now)
         if row.expires_ms <= self._clock.settled_ms(now):
             return self._expire(row, now)
@@ -772,7 +805,7 @@ class TaskReceiver:
             return []
         # The peer lost permission while the task was queued, possibly while this node was stopped.
         if reason is not None:
-            return self._finish_idle(row, Cancelled(f"no longer allowed: {reason}"), now)
+            return self.abort(row, f"no longer allowed: {reason}", now)
         self._running[row.id] = (row.agent, self._store.commits)
         message = without_node_metadata(row.message)
         named = row.named_context
@@ -803,16 +836,38 @@ class TaskReceiver:
 
     def _expire(self, task: ReceivedTask, now: Moment) -> list[Effect]:
         self._clock.ms(now, exact=True)
+        if self.cleanups.has_begun(task):
+            late = outcome_after_cleanup(task, "its cleanup did not finish in time")
+            return self._finish_idle(task, late, now)
+        outcome: Failed | NeverStarted = NeverStarted("expired", "expired before it was started")
         if self._store.asked.open(task.id) is not None:
-            return self._finish_idle(task, Failed("expired", NO_REPLY), now)
-        if (parked := self._store.parked.find(task.id)) is not None:
-            why = f"the task expired while it waited for {parked[0]}"
-            return self._finish_idle(task, Failed("timeout", why), now)
-        if self._store.running.last_call(task.id) >= 0:
-            interrupted = Failed("timeout", "the task expired before it could continue")
-            return self._finish_idle(task, interrupted, now) + self._cancel_made_by(task.id, now)
-        why = "expired before it was started"
-        return self._finish_idle(task, NeverStarted("expired", why), now)
+            outcome = Failed("expired", NO_REPLY)
+        elif (parked := self._store.parked.find(task.id)) is not None:
+            outcome = Failed("timeout", f"{EXPIRED} while it waited for {parked[0]}")
+        elif task.id in self._running:
+            outcome = Failed("timeout", f"{EXPIRED} before it had a result")
+        elif self._store.running.last_call(task.id) >= 0:
+            outcome = Failed("timeout", f"{EXPIRED} before it could continue")
+        if self.cleanups.is_needed(task) and task.id not in self._held_tasks:
+            return self._begin_cleanup(task, outcome.why, now)
+        self.cleanups.skip(task)
+        return self._finish_idle(task, outcome, now) + self._cancel_made_by(task.id, now)
+
+    def _begin_cleanup(self, task: ReceivedTask, why: str, now: Moment) -> list[Effect]:
+        """Tell the task's code to clean up. The caller then fills the agent's slots."""
+        self.cleanups.begin(task, why, self._clock.ms(now))
+        self._started_rows.pop(task.agent, None)  # it may have been skipped as expired
+        effects = [CancelAttempt(task.id), Changed(task.id), *self._cancel_made_by(task.id, now)]
+        return effects + self.asking.withdraw(task.id, None, now)
+
+    def _settle(
+        self, task: ReceivedTask, now: Moment, label: LabelBits | None = None
+    ) -> list[Effect]:
+        """End a task that has cleaned up, or park it while a subtask has no result."""
+        if self.cleanups.park_for_subtasks(task):
+            return [Changed(task.id)]
+        self.cleanups.close(task.id)
+        return self._finish(task, outcome_after_cleanup(task), now, label, is_settled=True)
 
     def _finish_idle(self, task: ReceivedTask, outcome: Outcome, now: Moment) -> list[Effect]:
         """End a task that is not running, discarding earlier attempts' uncommitted changes."""
@@ -828,16 +883,20 @@ class TaskReceiver:
         label: LabelBits | None = None,
         *,
         is_idle: bool = False,
+        is_settled: bool = False,
     ) -> list[Effect]:
         """Store and send a task's result, and delete its replay log."""
         self._held_tasks.discard(task.id)
-        outcome = _with_steps_note(sendable(outcome), task.steps_note)
+        # A cleanup may have undone the steps, and the subtasks that are left are its own.
+        has_cleaned = is_settled or self.cleanups.has_begun(task)
+        note = task.steps_note.replace(NOT_UNDONE, "") if has_cleaned else task.steps_note
+        outcome = _with_steps_note(sendable(outcome), note)
         reason = "" if isinstance(outcome, Completed) else outcome.why
         has_diverged = isinstance(outcome, Failed) and outcome.code == "nondeterministic"
         is_in_doubt = not isinstance(outcome, Completed) and self._store.running.is_in_doubt(
             task.id,
             has_diverged=has_diverged,
-            is_given_up=is_idle or isinstance(outcome, Cancelled),
+            is_given_up=is_idle or is_settled or isinstance(outcome, Cancelled),
             is_asking=self._store.asked.open(task.id) is not None,
         )
         result = messages.result_task(
@@ -848,7 +907,8 @@ class TaskReceiver:
         self.asking.ended(task, result, now)
         effects = self.previews.end(task.id, now) + self._store_result(task, result, reason, now)
         self._store.running.forget(task.id)
-        if isinstance(outcome, Cancelled | NeverStarted):
+        self.cleanups.forget(task.id)
+        if isinstance(outcome, Cancelled | NeverStarted) and not has_cleaned:
             effects += self._cancel_made_by(task.id, now)
         return [Changed(task.id), *effects]
 

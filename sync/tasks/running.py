@@ -241,6 +241,15 @@ class RunningTasks:
     def allow_changes(self, task_id: bytes) -> None:
         self.set_in_doubt(task_id, _MAY_CHANGE, is_in_doubt=True)
 
+    def has_acted(self, task_id: bytes) -> bool:
+        """Return whether the task has begun an irreversible call, or has sent SQL or a subtask."""
+        sql = (  # the number -1 stands for SQL
+            "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ?1"
+            " AND (number >= -1 OR number IN (?2, ?3))"
+            " UNION ALL SELECT 1 FROM tasks_sent WHERE origin_task = ?1 LIMIT 1"
+        )
+        return bool(self._db.value(sql, (task_id, _HAS_ACTED, FINISHED_SQL)))
+
     def _has_mark(self, task_id: bytes, mark: int) -> bool:
         sql = "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ? AND number = ?"
         return bool(self._db.value(sql, (task_id, mark)))

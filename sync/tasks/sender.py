@@ -378,8 +378,11 @@ class TaskSender:
         if outgoing.kind is Kind.CANCEL:
             self._outbox.drop(outgoing.peer, outgoing.number)
             # The task is not found if it moved to another pool member.
-            if self._store.sent.get_for(outgoing.task_id, outgoing.peer):
-                self._store.sent.set_cancel(outgoing.task_id, None)
+            if task := self._store.sent.get_for(outgoing.task_id, outgoing.peer):
+                self._store.sent.set_cancel(task.id, None)
+                if task.origin_task and task.ended_ms and line.disposition is Disposition.UNKNOWN:
+                    self._store.sent.expect_no_result(task.id)
+                    return [Changed(task.id)]
             return []
         task = self._store.sent.get(outgoing.task_id)
         assert task is not None, "a task in the outbox has its row"

@@ -420,6 +420,11 @@ class SentTable:
         """
         self._update(task_id, cancel=True, cancel_outbox=outbox)
 
+    def expect_no_result(self, task_id: bytes) -> None:
+        """Record that the peer does not have a withdrawn task. See `Cleanups.withdrawn`."""
+        self._update(task_id, cancel=False)
+        self._on_end(task_id)
+
     def end(
         self,
         task_id: bytes,

@@ -183,7 +183,8 @@ class Node:
                     self.running[task_id] = effect
                     self.begun.append(task_id)
                 case CancelAttempt(task_id):
-                    assert task_id in self.running or self.store.received.get(task_id).finished_ms
+                    task = self.store.received.get(task_id)
+                    assert task_id in self.running or task.finished_ms or task.cancel
                     self.stopped.append(task_id)
                 case Changed(task_id):
                     self.changed.append(task_id)

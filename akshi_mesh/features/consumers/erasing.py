@@ -38,5 +38,5 @@ def _cancel_if_outdated(node: NodeContext, consumer: Consumer) -> bytes | None:
         return None
     # A task that has not arrived yet fails when it asks for its entries.
     if task := node.tasks.received.get(consumer.task):
-        node.mesh.after_commit(node.mesh.tasks.receiver.cancel_here(task, now(), why=WHY))
+        node.mesh.after_commit(node.mesh.tasks.receiver.abort(task, WHY, now()))
     return consumer.task

@@ -45,6 +45,7 @@ from sync.errors import StorageUnavailable, SubmitRefused
 from sync.journal.consumers import ENTRIES_MAX, NOT_HALTED, Consumer, NextBatch, count_of
 from sync.journal.tables.files import FileRow
 from sync.journal.tables.handled import REPORTS
+from sync.tasks.receiver import BY_SENDER
 from sync.tasks.running import RunningTasks, is_task_unfinished
 
 RETRIES: Final = Backoff(5.0, 3_600.0, jitter=0)
@@ -359,7 +360,8 @@ class ConsumerRunner:
         """Cancel the task that was running at the backup, with the patches that it had staged."""
         assert consumer.task is not None, "it has a batch"
         with self._mesh.transaction():
-            self._mesh.after_commit(self._mesh.tasks.cancel(consumer.task, self._runs.clock()))
+            effects = self._mesh.tasks.abort(consumer.task, BY_SENDER, self._runs.clock())
+            self._mesh.after_commit(effects)
             return self._consumers.save(replace(consumer, batch=()))
 
     async def run_now(

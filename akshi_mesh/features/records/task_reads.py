@@ -94,7 +94,7 @@ class TaskReads:
         erased = take_erased_reads(self._db)
         for (task_id,) in set(erased):
             if self._is_unfinished(task_id) and (task := node.tasks.received.get(task_id)):
-                node.mesh.after_commit(node.mesh.tasks.receiver.cancel_here(task, now(), why=WHY))
+                node.mesh.after_commit(node.mesh.tasks.receiver.abort(task, WHY, now()))
                 node.approvals.purge(task.agent, task_id, WHY)
 
     def _is_unfinished(self, task_id: bytes) -> bool:

@@ -27,6 +27,7 @@ from sync.tasks.conversations import KEPT_MS, Conversation, sent_conversation
 from sync.tasks.delegated import is_delegated_elsewhere
 from sync.tasks.messages import NAME_CHARACTERS_MAX
 from sync.tasks.pools import tag_of
+from sync.tasks.receiver import BY_OWNER, BY_SENDER
 
 FORGET: Final = 0x3E  # the message type
 SCHEMA: Final = (
@@ -119,10 +120,10 @@ class ForgetService:
             for peer, task_ids in by_peer.items():
                 self._store_requests(conversation, peer, task_ids)
                 for task_id in filter(store.sent.get, task_ids):
-                    self.mesh.after_commit(self.mesh.tasks.cancel(task_id, self.clock()))
+                    self.mesh.after_commit(self.mesh.tasks.abort(task_id, BY_SENDER, self.clock()))
                 for open_task in filter(None, map(self.mesh.tasks.views.of_own_device, task_ids)):
-                    cancel = self.mesh.tasks.receiver.cancel_here
-                    self.mesh.after_commit(cancel(open_task, self.clock()))
+                    abort = self.mesh.tasks.receiver.abort
+                    self.mesh.after_commit(abort(open_task, BY_OWNER, self.clock()))
             store.conversations.delete(key)
         self._retry_now()
         for peer, task_ids in by_peer.items():
@@ -224,7 +225,11 @@ class ForgetService:
                 self.send(peer, replace(message, is_done=is_done).encode())
 
     async def _send_requests(self) -> None:
-        """Send each peer its next request to delete a conversation whose tasks have all ended."""
+        """Send each peer its next request to delete a conversation whose tasks have all ended.
+
+        A peer without such a request gets one whose task it has been told to cancel, because that
+        ends the task's cleanup or pause.
+        """
         if self._db.value("SELECT 1 FROM forget_requests LIMIT 1") is None:
             self._next_s = math.inf
             self._may_wait = False
@@ -238,10 +243,15 @@ class ForgetService:
                 (settled(self.clock().wall_ms) - KEPT_MS, owners),
             )
         asked: set[bytes] = set()
+        early: dict[bytes, ForgetMessage] = {}
         for request in self._requests("true"):
             await trio.lowlevel.checkpoint()
             peer = request.peer
-            if not await self._settle(request) or peer in asked:
+            if not await self._settle(request):
+                if peer != self.eraser.me and self._has_cancelled_task(request):
+                    early.setdefault(peer, request.message)
+                continue
+            if peer in asked:
                 continue
             # A pool tag means that no member ever received these tasks.
             if peer == self.eraser.me or tag_of(peer):
@@ -250,6 +260,12 @@ class ForgetService:
             else:
                 asked.add(peer)
                 self.send(peer, request.message.encode())
+        for peer in early.keys() - asked:
+            self.send(peer, early[peer].encode())
+
+    def _has_cancelled_task(self, request: _Request) -> bool:
+        tasks = filter(None, map(self._store.sent.get, request.message.task_ids))
+        return any(task.ended_ms is None and task.cancel_outbox is None for task in tasks)
 
     def _requests(self, condition: str, *params: bytes) -> list[_Request]:
         sql = f"SELECT peer, is_settled, body FROM forget_requests WHERE {condition}"  # noqa: S608
@@ -274,6 +290,13 @@ class ForgetService:
         return True
 
     async def _erase(self, peer: bytes, asked: ForgetMessage) -> bool:
+        for task_id in asked.task_ids:
+            task = self._store.received.get(task_id)
+            if task and task.peer == peer and task.cancel and task.finished_ms is None:
+                with self.mesh.transaction():
+                    abort = self.mesh.tasks.receiver.abort
+                    self.mesh.after_commit(abort(task, BY_SENDER, self.clock()))
+            await trio.lowlevel.checkpoint()
         return await self.eraser.erase_received(peer, asked.agent, asked.context_id, asked.task_ids)
 
     async def _finish(self, request: _Request) -> None:
