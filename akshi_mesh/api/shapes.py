@@ -359,7 +359,7 @@ class PoolInfo(TypedDict):
 class NodeStatus(TypedDict):
     """The state of the whole node.
 
-    `approvals_waiting` and `tasks_held` count the approval requests and interrupted tasks that need
+    `approvals_waiting` and `tasks_held` count the approval requests and paused tasks that need
     the owner's attention. `unread_posts` counts messages such as reminders that the owner has not
     read, and `schedules` includes pending reminders. `member` is null unless the node belongs to a
     fleet. `kept_database` is the path of `node.db.format-14`, which no upgrade deletes.

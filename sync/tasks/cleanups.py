@@ -84,7 +84,8 @@ class Cleanups:
         self._store.received.set_expiry(task.id, expires_ms)
         self._mark(task.id, _DUE)
         self.due()[task.id] = expires_ms
-        self._store.parked.wake_task(task.id)
+        if not self._store.running.why_held(task.id):  # a paused task cleans up when it is resumed
+            self._store.parked.wake_task(task.id)
 
     def note_subtask(self, task_id: bytes, call: int) -> None:
         """Put a cleaning task in doubt until the subtask of its host call `call` has completed."""

@@ -485,7 +485,7 @@ class TaskEngine:
                 self._previews.send_again(peer, now)
                 self.waits.link_up(peer)
                 if peer != self._me:
-                    self.waits.resend_stages(peer)
+                    self.waits.resend_stages(peer, held=self.receiver.held_of(peer))
                 steps = self._confirmations.send_again(peer, now)
                 return steps + self._steps.send_again(peer, now) + self._outbox.pump(peer, now)
             case LinkDown(peer):

@@ -55,6 +55,7 @@ from sync.tasks.messages import (
 )
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.own_devices import OwnDevices
+from sync.tasks.pauses import BROKEN
 from sync.tasks.previews import OutgoingPreviews
 from sync.tasks.questions import Asking
 from sync.tasks.rows import Outgoing, Queue, ReceivedTask, write_provenance
@@ -169,7 +170,8 @@ class TaskReceiver:
         if self._store.asked.open(task.id) is not None:
             return TaskState.INPUT_REQUIRED
         has_begun = task.id in self._running or self._store.parked.find(task.id) is not None
-        return TaskState.WORKING if has_begun else TaskState.SUBMITTED
+        is_working = has_begun and task.id not in self._held_tasks
+        return TaskState.WORKING if is_working else TaskState.SUBMITTED
 
     def is_ready(self, agent: str) -> bool:
         return agent in self._ready_agents
@@ -384,7 +386,7 @@ class TaskReceiver:
         return [*self._finish(task, outcome, now, label), *self._fill_slots(task.agent, now)]
 
     def parked(self, task_id: bytes, now: Moment) -> list[Effect]:
-        """Free the concurrency slot of a task that was just parked (suspended).
+        """Free the concurrency slot of a task that was just parked (suspended), or paused.
 
         If the task was cancelled or its agent removed in the meantime, end it.
         """
@@ -395,6 +397,9 @@ class TaskReceiver:
             return self._finish_idle(task, self._removed[task.agent], now)
         is_stopped = task.cancel and task.id not in self.cleanups.due()
         effects = self._stop(task, task.reason, now) if is_stopped else []
+        if self._store.running.why_held(task_id):
+            self.hold(task_id)
+            effects += [Changed(task_id), *self.notify_if_held(task_id, now)]
         return effects + self._fill_slots(task.agent, now)
 
     def _leave(self, task_id: bytes) -> ReceivedTask:
@@ -422,14 +427,21 @@ class TaskReceiver:
         """Do not start the task until `resume`. The task can still be cancelled or expire."""
         assert task_id not in self._running, "tasks are held before agents are ready"
         self._held_tasks.add(task_id)
-        if (task := self._store.received.get(task_id)) is not None:
+        # A task that an error has paused stays parked, so that a bug cannot fill its agent's queue.
+        is_broken = self._store.running.why_held(task_id) == BROKEN
+        if not is_broken and (task := self._store.received.get(task_id)) is not None:
             self._store.received.unpark(task)
+
+    def held_of(self, peer: bytes) -> list[bytes]:
+        unfinished = self._store.received.unfinished_of(peer) if self._held_tasks else ()
+        return [task_id for task_id in unfinished if task_id in self._held_tasks]
 
     def resume(self, task_id: bytes, now: Moment) -> list[Effect]:
         task = self._store.received.get(task_id)
         if task_id not in self._held_tasks or task is None:
             return []
         self._held_tasks.remove(task_id)
+        self._store.received.unpark(task)
         notice = self._tell_sender(task, TaskState.WORKING, messages.RESUMED, now)
         return notice + self._restart_queues([task.agent], now)
 
@@ -839,6 +851,9 @@ class TaskReceiver:
         if self.cleanups.has_begun(task):
             late = outcome_after_cleanup(task, "its cleanup did not finish in time")
             return self._finish_idle(task, late, now)
+        # Its error has passed through its handlers already, so it has nothing to clean up.
+        if task.id in self._held_tasks and (error := self._store.pauses.error(task.id)):
+            return self._finish_idle(task, error.failure, now) + self._cancel_made_by(task.id, now)
         outcome: Failed | NeverStarted = NeverStarted("expired", "expired before it was started")
         if self._store.asked.open(task.id) is not None:
             outcome = Failed("expired", NO_REPLY)
@@ -907,6 +922,7 @@ class TaskReceiver:
         self.asking.ended(task, result, now)
         effects = self.previews.end(task.id, now) + self._store_result(task, result, reason, now)
         self._store.running.forget(task.id)
+        self._store.pauses.forget(task.id)
         self.cleanups.forget(task.id)
         if isinstance(outcome, Cancelled | NeverStarted) and not has_cleaned:
             effects += self._cancel_made_by(task.id, now)

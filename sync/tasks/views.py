@@ -140,6 +140,11 @@ class TaskViews:
         """Return the received task `task_id` if it waits for the owner to resume or cancel it."""
         return self._store.received.get(task_id) if self._store.running.why_held(task_id) else None
 
+    def pause_error(self, task_id: bytes) -> str:
+        """Return the error that has paused a task, or "". Only the owner may read it."""
+        error = self._store.pauses.error(task_id) if self._store.running.why_held(task_id) else None
+        return "" if error is None else error.text
+
     def of_own_device(self, task_id: bytes) -> ReceivedTask | None:
         """Return the received task `task_id` if the node's owner sent it from another device.
 

@@ -82,9 +82,9 @@ class WaitNotices:
         self._told.pop(task_id, None)
         self._stages_due.pop(task_id, None)
 
-    def resend_stages(self, peer: bytes) -> None:
-        """Arrange to send a reconnected `peer` the stages of its tasks, in case it missed them."""
-        self._stages_due |= dict.fromkeys(self._store.received.with_stage(peer))
+    def resend_stages(self, peer: bytes, *, held: Iterable[bytes]) -> None:
+        """Arrange to send a reconnected `peer` the stages and pauses that it may have missed."""
+        self._stages_due |= dict.fromkeys((*self._store.received.with_stage(peer), *held))
 
     def link_up(self, peer: bytes) -> None:
         """Arrange to tell a reconnected `peer` again why its tasks are waiting.

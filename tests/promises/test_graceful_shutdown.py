@@ -189,7 +189,7 @@ def second_signal(node):
 def stop_and_resume(node):
     node.must("stop")
     start_again(node)
-    assert "20 tasks were interrupted; to resume them: " in node.must("status").err
+    assert "20 tasks are paused; to resume them: " in node.must("status").err
     assert node.must("task", "resume", "--all").out == "resumed 20 tasks\n"
 
 

@@ -509,6 +509,9 @@ def get(
 
         output.print_table(timeline_rows(timeline, is_in_doubt=task.get("outcome") == "unknown"))
     print_steps(steps)
+    if error := task.get("error"):
+        output.print_lines("its error:")
+        output.print_quoted(error)
     texts = list(filter(None, (trace, answers.text_of(session, task))))
     # Keeps the answer apart from the last step's output.
     if steps and texts:
@@ -661,15 +664,18 @@ def resume(
         str | None, Argument("ID", help="Id of the task, or its first 8 digits.")
     ] = None,
     *,
-    every: Annotated[bool, Option("--all", help="Resume all interrupted tasks.")] = False,
+    every: Annotated[bool, Option("--all", help="Resume all paused tasks.")] = False,
     agent: Annotated[
-        str | None, Option(metavar="NAME", help="Resume all interrupted tasks of this agent.")
+        str | None, Option(metavar="NAME", help="Resume all paused tasks of this agent.")
     ] = None,
     repeat: Annotated[
         bool, Option("--repeat", help="After a restore, repeat changes without asking.")
     ] = False,
 ) -> None:
-    """Resume a task that was interrupted by a stop or a crash.
+    """Resume a task that an error, a stop or a crash has paused.
+
+    After an error, the task tries the agent's current code. If that does not repeat the task's
+    earlier calls, nothing is sent, and the task pauses again.
 
     After a restore, the task asks for approval before its first change to the outside, because it
     may have made that change since the backup.

@@ -420,9 +420,7 @@ class NodeService:
         yield from self.ending.warnings()
         held = self._running.waiting()
         if len(held) > 1:
-            yield (
-                f"{len(held)} tasks were interrupted; to resume them: akshi-node task resume --all"
-            )
+            yield f"{len(held)} tasks are paused; to resume them: akshi-node task resume --all"
         for task_id in held[:HELD_SHOWN_MAX]:
             task = task_id.hex()[:8]
             yield (

@@ -57,6 +57,7 @@ class TaskInfo(TypedDict):
         outcome: set once the task has ended. With ``rejected``, the agent or a person whom it
             asked said no. With ``unknown``, an action may or may not have happened.
         stage: the first 200 characters of the agent's last progress text, if it has sent one.
+        error: the error that has paused the task. Only the owner of its agent's node gets it.
     """
 
     id: str
@@ -80,13 +81,14 @@ class TaskInfo(TypedDict):
     result: dict[str, Any] | None
     question: TaskQuestion | None
     is_message: bool
-    is_held: NotRequired[bool]  # interrupted, and waiting for `task resume`
+    is_held: NotRequired[bool]  # paused, and waiting for `task resume`
     wait_reason: str
     refused_sender: NotRequired[str]
     step_count: NotRequired[int]
     never_ran: NotRequired[bool]
     outcome: NotRequired[Literal["completed", "rejected", "failed", "unknown"]]
     stage: NotRequired[str]
+    error: NotRequired[str]  # only from `get`
     cursor: NotRequired[str]  # only from `list_`
     piece: NotRequired[str]  # only from `wait` with `shown`
 
@@ -894,7 +896,7 @@ async def cancel(tasks: TaskService, caller: Caller, task_id: TaskId) -> TaskInf
 
 @operations.changes()
 async def resume(tasks: TaskService, task_id: TaskId, *, repeat: bool = False) -> TaskInfo:
-    """Resume a task that was interrupted by a stop or a crash.
+    """Resume a task that an error, a stop or a crash has paused.
 
     After a restore, it asks before its first change to the outside, unless `repeat` is set.
 
@@ -907,7 +909,7 @@ async def resume(tasks: TaskService, task_id: TaskId, *, repeat: bool = False) -
 async def resume_all(
     tasks: TaskService, agent: str | None = None, *, repeat: bool = False
 ) -> list[str]:
-    """Resume all interrupted tasks, or one agent's, and return their ids."""
+    """Resume all paused tasks, or one agent's, and return their ids."""
     return await tasks.resume_all(agent, repeats=repeat)
 
 

@@ -111,7 +111,10 @@ class TaskRemover:
         received = self._store.received.get(task_id)
         if (sent and sent.ended_ms is None) or (received and received.finished_ms is None):
             short = task_id.hex()[:8]
-            hint = f"akshi-node task cancel {short}" if sent else f"akshi-node task get {short}"
+            may_cancel = sent or self._store.running.why_held(task_id)
+            hint = (
+                f"akshi-node task cancel {short}" if may_cancel else f"akshi-node task get {short}"
+            )
             raise Denied(f"nothing was erased: task {short} has not finished", hint=hint)
         if sent and sent.origin_task:  # a replay of the parent reads the result again
             self._require_finished(sent.origin_task)

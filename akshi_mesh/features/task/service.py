@@ -90,6 +90,7 @@ from sync.tasks.lists import (
 from sync.tasks.messages import MESSAGE_ARTIFACT, artifact_parts, joined_text
 from sync.tasks.pools import key_of, node_of, tag_of
 from sync.tasks.questions import NewReply
+from sync.tasks.receiver import BY_OWNER, BY_SENDER
 from sync.tasks.running import Recordings, RunningTasks
 from sync.tasks.sender import NewTask
 from sync.tasks.states import TaskState
@@ -429,7 +430,12 @@ class TaskService:
             raise Denied(f"agent {name} does not run: {problem.why}", hint=problem.hint)
 
     def get(self, caller: Caller, task_id: str) -> TaskInfo:
-        return self.shown(self.view(caller, task_id))
+        view = self.view(caller, task_id)
+        info = self.shown(view)
+        # An API client is the task's sender, and `why` also goes to messengers.
+        if caller.client is None and (error := self.mesh.tasks.views.pause_error(view.id)):
+            info["error"] = error
+        return info
 
     def shown(self, view: TaskView) -> TaskInfo:
         """Convert a task to its API form, and record that the caller has seen any failure.
@@ -537,10 +543,12 @@ class TaskService:
     def cancel(self, caller: Caller, task_id: str) -> TaskInfo:
         view = self.view(caller, task_id)
         received = self.mesh.tasks.views.of_own_device(view.id)
-        if view.role != "sent":
-            received = received or self.mesh.tasks.views.paused(view.id)
+        paused = self.mesh.tasks.views.paused(view.id) if caller.client is None else None
         with self.mesh.transaction():
-            if received is not None:
+            if paused is not None:  # its code is broken or was stopped, so it gets no cleanup
+                why = BY_SENDER if view.role == "sent" else BY_OWNER
+                effects = self.mesh.tasks.receiver.abort(paused, why, self.clock())
+            elif received is not None:
                 effects = self.mesh.tasks.receiver.cancel_here(received, self.clock())
             else:
                 effects = self.mesh.tasks.cancel(view.id, self.clock())
@@ -555,7 +563,7 @@ class TaskService:
         return self._info(self.mesh.tasks.views.get(view.id))
 
     async def resume_all(self, agent: str | None, *, repeats: bool = False) -> list[str]:
-        """Resume interrupted tasks, oldest first, and return their ids. Raises UnknownAgent."""
+        """Resume paused tasks, oldest first, and return their ids. Raises UnknownAgent."""
         held = self.running.waiting(agent)
         resumed = []
         if agent is not None and not held:

@@ -567,6 +567,7 @@ class Explainer:
             self._delivery_delay(view),
             self._not_posted(view),
             self._waits_for_agent(view)[0],
+            f"its error: {error}" if (error := self.mesh.tasks.views.pause_error(view.id)) else "",
         ]
         lines = [line for text in story if text for line in _marked_lines(text)]
         lines += map(escape_text, _insights(view, timeline))

@@ -25,7 +25,7 @@ from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard.menu import used_journals
 from akshi_mesh.gateways.dashboard.pages.approvals import waiting
 from akshi_mesh.gateways.dashboard.pages.peers import row, short
-from akshi_mesh.gateways.dashboard.pages.tasks import latest
+from akshi_mesh.gateways.dashboard.pages.tasks import paused
 from akshi_mesh.gateways.dashboard.view import Get, View
 from akshi_mesh.gateways.dashboard.wording import activity_lines
 from sandbox.builtin import ASSISTANT
@@ -89,9 +89,7 @@ async def home(view: View) -> Response:
     happened = activity_lines(lines, names)
     spent = await view.call(spend_operations.show)
     check = await view.call(audit_operations.last_check)
-    tasks = await latest(view)
     asks = await waiting(view)
-    asking = {request["task_id"] for request in asks}  # these tasks are waiting for approval
     peers = [row(peer) for peer in node["peers"]]
     reminders = await _reminders(view)
     journals = used_journals(node)
@@ -126,7 +124,7 @@ async def home(view: View) -> Response:
         journals_left_out=len(journals[JOURNALS_MAX:]),
         reminders=reminders,
         changes=await _changes(view, reminders),
-        held=[task for task in tasks if task["is_held"] and task["id"] not in asking],
+        paused=await paused(view),
         happened=happened[:HAPPENED_MAX],
     )
     return await trio.to_thread.run_sync(page)  # there may be hundreds of rows

@@ -23,8 +23,12 @@ from akshi_mesh.gateways.dashboard.refusals import offers_of_task
 from akshi_mesh.gateways.dashboard.tool_calls import fold_downloads
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import reason
+from akshi_mesh.presentation import human
+from sandbox.formats.plain_text import truncate
 
 PAGE: Final = 50
+PAUSED_MAX: Final = 10  # on the home page; one bug can pause thousands
+ERROR_CHARS: Final = 200
 LANES_MAX: Final = 12
 RECORDS_MAX: Final = 300
 AFTER_MS: Final = 60_000  # the other node signs the result after the task has ended
@@ -130,16 +134,17 @@ async def asking_tasks(view: View) -> dict[str, str]:
     return {request["task_id"]: request["id"] for request in own}
 
 
-async def latest(view: View) -> list[dict[str, Any]]:
-    """Return table rows for the PAGE newest tasks, with the unfinished ones sorted first.
-
-    Older tasks are omitted even if unfinished, because finding them would require a full scan.
-    """
-    found = await view.call(operations.list_, is_brief=True, limit=PAGE)
-    asking = set(await asking_tasks(view))
-    return [
-        row(info, view.past_names, asking) for info in sorted(found, key=lambda info: info["final"])
-    ]
+async def paused(view: View) -> list[dict[str, Any]]:
+    """Return table rows for the newest tasks that this node has paused, with their errors."""
+    if not view.node["tasks_held"]:
+        return []
+    found = await view.call(operations.list_, is_brief=True, is_paused=True, limit=PAGE)
+    rows = []
+    for info in [info for info in found if info["direction"] != "sent"][:PAUSED_MAX]:
+        error = (await view.call(operations.get, info["id"])).get("error", "")
+        last_line = error.rstrip().rpartition("\n")[2]
+        rows.append(row(info, view.past_names, set()) | {"error": truncate(last_line, ERROR_CHARS)})
+    return rows
 
 
 async def tasks(view: View) -> Response:
@@ -184,7 +189,11 @@ async def send(view: View) -> Response:
 
 async def cancel(view: View) -> Response:
     info = await view.call(operations.cancel, view.path["id"])
-    return view.go(f"/tasks/{view.path['id']}", flash=_after_cancel(info))
+    return view.go(_page_after(view), flash=_after_cancel(info))
+
+
+def _page_after(view: View) -> str:
+    return "/" if view.form.get("from") == "home" else f"/tasks/{view.path['id']}"
 
 
 def _after_cancel(info: TaskInfo) -> str:
@@ -198,7 +207,12 @@ def _after_cancel(info: TaskInfo) -> str:
 
 async def resume(view: View) -> Response:
     await view.call(operations.resume, view.path["id"])
-    return view.go(f"/tasks/{view.path['id']}", flash="Resumed the task.")
+    return view.go(_page_after(view), flash="Resumed the task.")
+
+
+async def resume_all(view: View) -> Response:
+    resumed = await view.call(operations.resume_all)
+    return view.go("/", flash=f"Resumed {human.plural(len(resumed), 'task')}.")
 
 
 # --- one task -------------------------------------------------------------------------------------
@@ -430,6 +444,7 @@ def _badge(status: str) -> tuple[str, str]:
 ROUTES = (
     Get("/tasks", tasks),
     Post("/tasks", send, again=tasks),
+    Post("/tasks/~resume", resume_all),
     Get("/tasks/{id}", task),
     Get("/tasks/{id}/file", download),
     Post("/tasks/{id}/cancel", cancel),

@@ -12,7 +12,7 @@ from akshi_mesh.gateways.dashboard.view import HERE
 # The labels of the buttons that act at once, by their first words.
 ADDS_OR_READS = (
     *("Accept", "Add", "Allow", "Approve", "Ask again", "Check", "Create", "Deploy"),
-    *("Download", "Enable", "Join", "Let it", "Review", "Run it again", "Save", "Send", "Set"),
+    *("Download", "Enable", "Join", "Let it", "Resume", "Review", "Save", "Send", "Set"),
     *("Test", "Trust", "Try now", "Verify", "Reply", "Mark", "Write", "Give"),
     *("Continue", "Install", "Refresh", "Show", "Export"),
 )

@@ -86,14 +86,36 @@ async def test_task_list_names_the_sender_and_state() -> None:
     assert "<script>alert" not in text
 
 
-async def test_interrupted_task_is_listed_as_waiting() -> None:
-    held = TASK_INFO | {"title": "milk", "is_held": True}
+async def test_paused_task_is_listed_as_waiting_with_its_error() -> None:
+    held = TASK_INFO | {"title": "milk", "is_held": True, "direction": "received", "expires_ms": 1}
     warning = "task abab is paused: akshi-node task resume abab"
     status = STATUS | {"agents": [AGENT], "tasks_held": 1, "warnings": [warning]}
-    text = await page({node_operations.status: status, task_operations.list_: [held]})
+    whole = held | {"error": "Traceback\nKeyError: <iban>"}
+    text = await page(
+        {node_operations.status: status, task_operations.list_: [held], task_operations.get: whole}
+    )
     assert "1 item is waiting for you" in text
-    assert "was interrupted at “milk”" in text
+    assert "is paused at “milk”" in text
+    assert "<code>KeyError: &lt;iban&gt;</code>" in text
+    assert all(f'action="/tasks/{held["id"]}/{verb}"' in text for verb in ("resume", "cancel"))
     assert warning not in text, "once is enough"
+
+
+@pytest.mark.parametrize(
+    ("path", "operation", "result"),
+    [
+        (f"/tasks/{TASK_INFO['id']}/resume", task_operations.resume, TASK_INFO),
+        (f"/tasks/{TASK_INFO['id']}/cancel", task_operations.cancel, TASK_INFO),
+        ("/tasks/~resume", task_operations.resume_all, [TASK_INFO["id"]]),
+    ],
+)
+async def test_button_of_a_paused_task_acts_and_returns_home(path, operation, result) -> None:
+    api = FakeApi({operation: result})
+    async with serving(api) as browser:
+        await browser.log_in()
+        reply = await browser.ask(path, form={"csrf": await browser.csrf("/tasks"), "from": "home"})
+    assert reply.headers["location"] == "/"
+    assert operation.name in dict(api.calls)
 
 
 async def test_menu_shows_waiting_count_for_each_page() -> None:
