@@ -16,7 +16,7 @@ import re
 from dataclasses import replace
 from typing import Final
 
-from identity.envelope import Envelope
+from identity.envelope import Envelope, own_payload
 from sync.errors import MalformedTask
 from sync.hook import Hook
 from sync.tasks.dialogue import NODE_KEY
@@ -109,6 +109,19 @@ class Lifetimes:
     def forget_support(self) -> None:
         """Clear the cache of `is_ignored_by`, after a hello or a rollback."""
         self._lacks_support.clear()
+
+    def as_hashed_by_peer(self, task: SentTask) -> SentTask:
+        """Return `task` with the content hash that its receiver has, for the audit's receipts.
+
+        A peer that was unknown when the task was marked may count the mark as content. The two
+        nodes would then seem to disagree about the request.
+        """
+        if task.outbox is None or not self.is_ignored_by(task.peer):
+            return task
+        signed = self._store.outbox.get(task.peer, task.outbox)
+        assert signed is not None, "an unfinished task is in the outbox"
+        _, body = own_payload(signed.data)
+        return task._replace(body_hash=TaskBody.decode(body).hash(body))
 
     def extend_sent(self, task: SentTask) -> bool:
         """Extend an overdue task that its peer is known to have. Return whether it was extended."""

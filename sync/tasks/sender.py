@@ -486,7 +486,9 @@ class TaskSender:
         )
         if task is None:
             return []
-        self._outbox.observer.result_received(task, envelope, state)
+        self._outbox.observer.result_received(
+            self._lifetimes.as_hashed_by_peer(task), envelope, state
+        )
         if task.answered:
             return []
         is_late = state is TaskState.REJECTED and status_text(text) == ARRIVED_LATE

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from identity.envelope import open_envelope
 from identity.keys import Did
 from sync.clock import DAY_MS
-from sync.tasks import dialogue, messages
+from sync.tasks import dialogue, messages, receiver
 from sync.tasks.events import MailRead, TaskLimits, TaskParked, TaskPosted
 from sync.tasks.label_bits import LabelBits
 from sync.tasks.lifetime import LOST, split_mark, subtask_expiry_ms, with_mark
@@ -302,3 +302,18 @@ def test_metadata_cannot_imitate_or_disturb_the_mark(metadata):
     marked = with_mark(message, END_MS)
     assert json.loads(marked)["metadata"] == metadata | {"akshi": {"extendsTo": END_MS}}
     assert split_mark(marked) == (message, END_MS)
+
+
+def test_receipt_has_the_hash_of_a_peer_that_counts_the_mark_as_content(monkeypatch):
+    monkeypatch.setattr(receiver, "without_mark", lambda body, *_: (body, 0))
+    ann, bob = pair()
+    old, hashes = set(), []
+    ann.tasks.lifetimes.peer_lacks_support.fill(old.__contains__)
+    ann.tasks._outbox.observer.result_received = lambda task, *_: hashes.append(task.body_hash)
+    task_id = ann.submit(bob, extends_to_ms=END_MS)
+    old.add(bob.me)
+    linked(ann, bob)
+    pass_time(1, ann, bob)
+    bob.finish(task_id)
+    pass_time(1, ann, bob)
+    assert hashes == [bob.store.received.get(task_id).body_hash]
