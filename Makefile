@@ -186,6 +186,7 @@ simulate: $(DEV) ## simulate whole meshes with faults, and check that planted bu
 	$(BIN)/python -m testnet sim --seed 0 --seeds $(if $(SHORT),3,36) --nodes 7 --trees
 	$(BIN)/python -m testnet sim --seed 1 --seeds $(if $(SHORT),5,100) --nodes 4 --keep
 	$(BIN)/python -m testnet sim --seed 1 --seeds $(if $(SHORT),3,40) --nodes 3 --restores
+	$(BIN)/python -m testnet sim --seed 1 --seeds $(if $(SHORT),1,20) --nodes 3 --lifetimes
 	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 6 --nodes 4 --erasures)
 	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 6 --nodes 4 --records)
 

@@ -8,6 +8,7 @@ from dataclasses import asdict, replace
 
 from testnet.world.faults import Plan
 from testnet.world.keep.world import KeepWorld
+from testnet.world.lifetimes import LifetimeWorld
 from testnet.world.oracle import PromiseBroken
 from testnet.world.restores import RestoreWorld
 from testnet.world.splits.world import SplitWorld
@@ -59,6 +60,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         "--restores", action="store_true", help="repeat keyed additions and appends after restores"
     )
     journals.add_argument(
+        "--lifetimes", action="store_true", help="let tasks wait for weeks, with short days"
+    )
+    journals.add_argument(
         "--forked", action="store_true", help="make one node sign two conflicting journal histories"
     )
     parser.add_argument(
@@ -71,7 +75,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         "--about", default="", metavar="TEXT", help="print only trace lines that contain TEXT"
     )
     options = parser.parse_args(arguments)
-    for mode in ("splits", "keep", "restores"):
+    for mode in ("splits", "keep", "restores", "lifetimes"):
         if getattr(options, mode) and (options.shared or options.nodes < 2):
             parser.error(f"--{mode} needs at least 2 nodes, and has no tasks for --shared to batch")
     if options.trees and (options.shared or options.nodes < NODES_MIN):
@@ -97,11 +101,13 @@ def simulate(arguments: Sequence[str]) -> int:
             again += " --trees" if options.trees else ""
             again += " --keep" if options.keep else ""
             again += " --restores" if options.restores else ""
+            again += " --lifetimes" if options.lifetimes else ""
             print(f"replay: {again}" + (" --consumers" if options.consumers else ""))
             return EXIT_VIOLATION
         if options.trace:
             print("\n".join(world.trace.last(options.trace, about=options.about)))
-        counts = world.counts if isinstance(world, SplitWorld | KeepWorld | RestoreWorld) else {}
+        counting = SplitWorld | KeepWorld | RestoreWorld | LifetimeWorld
+        counts = world.counts if isinstance(world, counting) else {}
         facts = " ".join(f"{name}={value}" for name, value in {**asdict(report), **counts}.items())
         print(f"kept: {facts} took={time.perf_counter() - began_s:.2f}s")
     return 0
@@ -116,6 +122,8 @@ def _world(seed: int, options: argparse.Namespace) -> World:
         return KeepWorld(seed, nodes=options.nodes)
     if options.restores:
         return RestoreWorld(seed, nodes=options.nodes)
+    if options.lifetimes:
+        return LifetimeWorld(seed, nodes=options.nodes)
     plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)
     plan = replace(plan, erasures=options.erasures, records=options.records)
     return World(

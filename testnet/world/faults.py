@@ -35,6 +35,7 @@ class Plan:
         wrong_clocks: Whether clocks temporarily jump by up to an hour.
         distrusts: Whether nodes temporarily stop trusting each other.
         short_lived: Whether some tasks expire within a minute or are cancelled.
+        long_lived: Whether tasks may outlive their signed expiry. See `lifetimes.py`.
         forked: Whether one node signs two conflicting journal histories.
         shares_commits: Whether commits are batched across tasks, as on a busy node.
         questions: Whether agents ask their senders for input.
@@ -54,6 +55,7 @@ class Plan:
     wrong_clocks: bool = False
     distrusts: bool = False
     short_lived: bool = False
+    long_lived: bool = False
     forked: bool = False
     shares_commits: bool = False
     questions: bool = False
@@ -96,8 +98,9 @@ class Plan:
 
     @property
     def is_gentle(self) -> bool:
-        """Whether the plan has no wrong clocks, lost trust, short-lived tasks or data loss."""
-        return not (self.wrong_clocks or self.distrusts or self.short_lived or self.loses_data)
+        """Whether the plan has no wrong clocks, lost trust, expiring tasks or data loss."""
+        expires = self.short_lived or self.long_lived
+        return not (self.wrong_clocks or self.distrusts or expires or self.loses_data)
 
     @property
     def loses_data(self) -> bool:

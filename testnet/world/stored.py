@@ -104,6 +104,11 @@ def message_id(site: Site, task_id: bytes) -> str:
     return str(site.disk.value("SELECT message_id FROM tasks_received WHERE id = ?", (task_id,)))
 
 
+def arrived_ms(site: Site, task_id: bytes) -> int:
+    """Return when the simulated node received a task."""
+    return int(site.disk.value("SELECT created_ms FROM tasks_received WHERE id = ?", (task_id,)))
+
+
 def made(site: Site) -> list[tuple[bytes, int, bytes]]:
     """Return (parent task, host call number, subtask) for each subtask of a simulated node."""
     rows = site.disk.rows(

@@ -15,6 +15,7 @@ from sync.clock import Moment
 from sync.errors import SubmitRefused
 from sync.journal.tables.arrival_marks import note_restore
 from sync.records.schema import RECORDS_SCHEMA
+from sync.tasks.events import TaskLimits
 from sync.tasks.messages import text_parts
 from sync.tasks.questions import NewReply
 from sync.tasks.sender import NewTask as TaskOrder
@@ -73,6 +74,9 @@ class RunReport:
 
 class World:
     """One deterministic simulation of a mesh. Call `run` once. Instances share no state."""
+
+    task_limits = TaskLimits(result_grace_ms=600_000)
+    reply_s_max = RETRY_S  # how long a user takes to reply to a question
 
     def __init__(self, seed: int, *, nodes: int = 5, plan: Plan | None = None) -> None:
         self.seed = seed
@@ -228,6 +232,7 @@ class World:
             parts=text_parts(json.dumps({**order.job.to_json(), "drawn": ""})),
             message_id=label,
             expires_ms=None if order.lives_ms is None else now.wall_ms + order.lives_ms,
+            extends_to_ms=now.wall_ms + self.task_limits.life_ms_max if self.plan.long_lived else 0,
         )
         mesh = process.mesh
         try:
@@ -272,7 +277,7 @@ class World:
         if self.plan.questions and process.tables.questions.open(task_id):
             what = f"replies to {task_id.hex()[:8]}"
             self.agenda.after(
-                self.dice.uniform(0.0, RETRY_S), lambda: self.on(process, what, reply)
+                self.dice.uniform(0.0, self.reply_s_max), lambda: self.on(process, what, reply)
             )
 
     def _write(self, process: Process, note: NoteRequest) -> None:
