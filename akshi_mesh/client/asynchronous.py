@@ -112,7 +112,8 @@ class AsyncClient(AsyncJournalMixin):
             at_least_once: Reassign a pool task if its member is lost. The task may then run twice.
             on_question: A function such as `input` that replies to the agent's questions.
             files: The paths of up to 63 files to attach, each up to 32 MiB, and 128 MiB in total.
-            expires_s: The task's lifetime: by default a day, or a week if it goes by a mailbox.
+            expires_s: A hard deadline for the task. Without it, the task must begin within a day,
+                or a week if it goes by a mailbox, and may then wait until day 30.
 
         Raises:
             InputRequired: The agent asked a question, and `on_question` was not given.

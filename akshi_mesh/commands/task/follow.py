@@ -127,7 +127,7 @@ def _prompt_for_reply(
         answers.print_text_or_data(session, task)
     answers.save_and_report(session, task, save)
     hint = reply_command(task["id"], question["id"])
-    until = f"until {human.when(task['expires_ms'])} (with --expires, a task waits up to 30d)"
+    until = f"until {human.when(task['expires_ms'])}"
     waits = Unreachable(f"task {answers.shown_id(task)} waits for your reply {until}", hint=hint)
     if session.as_json or not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise waits
