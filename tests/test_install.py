@@ -123,7 +123,7 @@ def test_the_sdk_yields_to_an_unrelated_package(bare_python, file, tmp_path):
     assert f"{tmp_path}/site/akshi" in error
     assert "hides the SDK of akshi-mesh" in error
     # `agents test` asks for our SDK like this.
-    ours = "sys.path.insert(1, os.path.dirname(akshi_testing.__file__))"
+    ours = "sys.path.insert(1, os.path.dirname(akshi_testing.__path__[0]))"
     home.type(bare_python, "-c", f"{start}; {ours}; from akshi import Task")
 
 

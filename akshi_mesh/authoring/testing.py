@@ -5,16 +5,13 @@ handlers respond to the agent's host calls, so no node is needed.
 """
 
 import json
-import secrets
 import shlex
 import sys
 import threading
-import time
 import warnings
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
-from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Self
@@ -172,31 +169,13 @@ class JailedAgents:
         return [answer]
 
     async def _answer(self, call: Call) -> str | Fault:
-        """Respond to an agent's host function call, using the handler that the test registered.
-
-        Basic calls, such as `task.log` and `task.now`, have default handlers.
-        """
+        """Respond to an agent's host function call, using the handler that the test registered."""
         arguments = tuple(
             guest_json.write(json_cbor.loads(arg, is_long=True)) if isinstance(arg, bytes) else arg
             for arg in call.arguments
         )
-        if call.function not in self._host.host_handlers():
-            replayed = partial(self._host.replayed, call.function, arguments)
-            match call.function, arguments:
-                case "task.log", (_, str(text)):
-                    print(escape_text(text, lines=True))  # pytest shows it on the terminal
-                    return ""
-                case "task.now", _:
-                    return str(replayed(str(time.time_ns() // 1_000_000)))
-                case "task.random", (int(count),):
-                    return str(replayed(secrets.token_hex(count)))
-                case "task.wait", (int(wait_ms),):
-                    await trio.sleep(wait_ms / 1_000)
-                    return ""
-                case "task.is-cancelled", _:
-                    return "false"
-                case "task.progress", _:
-                    return ""
+        if call.function == "task.log" and call.function not in self._host.host_handlers():
+            arguments = (arguments[0], escape_text(str(arguments[1]), lines=True))
         try:
             answer: str = self._host.call_host(call.function, arguments)
         except self._host.Err as refused:

@@ -18,6 +18,7 @@ import trio
 
 from sandbox.agents import lasting_calls, prompt_records
 from sandbox.agents.job_mark import ACTED, may_act
+from sandbox.capabilities.result_order import SAVED, ReadOrder
 from sandbox.errors import Fault, FaultCode, PortRefused, SandboxError
 from sandbox.gate import AGAIN, BEGUN, Kept, Request, keep_fault, read_kept, whole
 from sandbox.hostcall import STARTED_MAX, Answer
@@ -67,6 +68,7 @@ class AnswerMemory:
             not stored; instead, a marker records whether it had side effects.
         given_up: The hashes of the calls that were given up in earlier attempts. They are loaded
             together with `earlier_calls`.
+        order: The results of the `order.save` calls that `rewind` has left.
     """
 
     def __init__(self, store: CallMemory, task_id: bytes) -> None:
@@ -74,12 +76,14 @@ class AnswerMemory:
         self.size_bytes = 0
         self.is_closed = False
         self.given_up: set[bytes] = set()
+        self.order: list[str] = []
         self._store = store
         self._task_id = task_id
         self._new_from = math.inf  # no earlier attempt got past this call number
         self._marked: set[int] = set()
         self._repeated: set[int] = set()  # of the calls in `_rewound`
         self._may_repeat: set[int] = set()  # see `allow_repeat`
+        self._emptied: set[int] = set()  # the calls of finished steps, which may still be open
         self._has_overlapped: dict[int, Callable[[], bool]] = {}  # for native agents' prompts
         self._ahead: dict[int, RememberedAnswer] = {}  # prefetched by `whole_from` for `recall`
         self._unstored: list[tuple[int, bytes, bytes, bool]] = []  # arguments for `_write`
@@ -163,6 +167,8 @@ class AnswerMemory:
             if (found := self._store.recall(self._task_id, number)) is not None:
                 is_matched = found.request_hash != UNMATCHED_HASH and not self._note_unsent(found)
                 self._rewound[number] = found.request_hash if is_matched else None
+                if not is_matched and found.answer.startswith(whole(SAVED)):
+                    self.order.append(found.answer[1:].decode())
             if number % STORED_AT_ONCE == 0:
                 await trio.lowlevel.checkpoint()
 
@@ -226,7 +232,7 @@ class AnswerMemory:
             self._store.set_in_doubt(self._task_id, request.number, is_in_doubt=True)
         if answer == BEGUN and request.number in self._may_repeat:
             answer = AGAIN
-        answer = self._needed(answer)
+        answer = whole("") if request.function is ReadOrder else self._needed(answer)
         digest = request.hash if self._rewound is None else lasting_calls.stored_hash(request)
         lasts = self._rewound is None or lasting_calls.is_lasting(request)
         self._unstored.append((request.number, digest, answer, lasts))
@@ -261,6 +267,7 @@ class AnswerMemory:
         self._write_unstored()
         self._store.conclude(self._task_id, number, whole(outcome))
         self._store.empty(self._task_id, calls, UNMATCHED_HASH, whole(""))
+        self._emptied.update(calls)
         self.size_bytes += len(outcome)
         for call in calls:  # or `store_read` would fill them again
             self._read_chars -= len(self._read.pop(call, ""))
@@ -358,4 +365,5 @@ class AnswerMemory:
         if number in self._marked:
             self._store.conclude(self._task_id, number, answer)
         else:
+            request_hash = UNMATCHED_HASH if number in self._emptied else request_hash
             self._store.remember(self._task_id, number, request_hash, answer, lasts=lasts)

@@ -9,6 +9,7 @@ from typing import Final
 
 from identity.trust import Capability
 from sandbox.capabilities.base import Effect
+from sandbox.capabilities.result_order import SaveOrder
 from sandbox.gate import Request
 from sandbox.runtimes.base import RETRY_MARK, UNMATCHED_FUNCTIONS, UNMATCHED_HASH
 
@@ -37,6 +38,8 @@ def is_lasting(request: Request) -> bool:
     Such a call still lasts if it needs approval, because it is then stored as a `WaitMark`.
     """
     function = request.function
+    if isinstance(request.call, SaveOrder):
+        return request.call.lasts
     if function.effect is Effect.LOCAL:
         return function.name not in _UNDONE_WRITES
     return (

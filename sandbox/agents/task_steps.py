@@ -78,6 +78,10 @@ class TaskSteps:
         return self._open.keys()
 
     @property
+    def earlier_order(self) -> list[str]:
+        return self._context.answers.order
+
+    @property
     def has_begun(self) -> bool:
         """Whether this attempt has begun a step, or got the stored outcome of one."""
         return bool(self._begun)
@@ -152,13 +156,30 @@ class TaskSteps:
         return len(self._open) == 1 and not (self.is_process_shared or self.postgres.used_outside)
 
     def finish(self, number: int, outcome: str) -> None:
-        context = self._context
         step = self._step(number)
         postgres = self.postgres
         marks: Collection[int] = ()
         if postgres is not None:
             postgres.store_doubt(is_last=self._owns_connections())
             marks = postgres.removable_marks() if self._owns_connections() else ()
+        self._store(number, outcome, marks)
+        # If the commit fails after all, the stored mark stays, which errs on the safe side.
+        del self._open[number]
+        self.note_ran(step.name)
+        if postgres is not None and marks:
+            self.marks.difference_update(marks)
+            postgres.forget_marks()
+
+    def abandon(self, number: int) -> None:
+        if self.marks or (self.postgres is not None and self.postgres.is_busy):
+            # Its thread may go on with its SQL. So the step stays open, which keeps the mark.
+            self._store(number, "", ())
+        else:
+            self.finish(number, "")
+
+    def _store(self, number: int, outcome: str, marks: Collection[int]) -> None:
+        context = self._context
+        step = self._step(number)
         stored = {
             "outcome": outcome,
             "subtasks": dict(islice(context.sent.items(), step.subtasks_before, None)),
@@ -167,12 +188,6 @@ class TaskSteps:
         }
         text = json.dumps(stored, ensure_ascii=False)
         context.answers.finish_step(number, text, [*step.calls, *marks])
-        # If the commit fails after all, the stored mark stays, which errs on the safe side.
-        del self._open[number]
-        self.note_ran(step.name)
-        if postgres is not None and marks:
-            self.marks.difference_update(marks)
-            postgres.forget_marks()
 
     def _step(self, number: int) -> _OpenStep:
         if number not in self._open:

@@ -245,6 +245,10 @@ class WaitTerms:
 class StepRecorder(Protocol):
     """Records the steps of one attempt; see `sandbox.agents.task_steps`."""
 
+    @property
+    def earlier_order(self) -> list[str]:
+        """The results of the `order.save` calls of earlier attempts."""
+
     def begin(self, number: int, name: str, answer: str) -> None:
         """Open the step `number`, unless `answer` is its stored outcome."""
 
@@ -253,6 +257,9 @@ class StepRecorder(Protocol):
 
     def finish(self, number: int, outcome: str) -> None:
         """Store the step's outcome in the open transaction. Raises PortRefused."""
+
+    def abandon(self, number: int) -> None:
+        """Like `finish`, for a step that was cancelled, and whose body may still be running."""
 
 
 class CallContext(Protocol):

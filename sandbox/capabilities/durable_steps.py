@@ -57,7 +57,10 @@ class BeginStep(CallWithoutTarget):
 
 @dataclass(frozen=True, slots=True)
 class EndStep(CallWithoutTarget):
-    """Store a step's outcome. The body is the step's number, a space and the outcome."""
+    """Store a step's outcome. The body is the step's number, a space and the outcome.
+
+    An empty outcome means that the step was cancelled.
+    """
 
     name = "step.end"
     past_tense = "finished a step"
@@ -84,8 +87,12 @@ class EndStep(CallWithoutTarget):
         return (self.outcome,)
 
     async def prepare(self, context: CallContext) -> None:
-        await context.steps.settle(self.step)
+        if self.outcome:
+            await context.steps.settle(self.step)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
-        context.steps.finish(self.step, self.outcome)
+        if self.outcome:
+            context.steps.finish(self.step, self.outcome)
+        else:
+            context.steps.abandon(self.step)
         return "null"

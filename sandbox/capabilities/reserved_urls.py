@@ -19,6 +19,7 @@ from sandbox.capabilities import (
     on_cancel,
     reader,
     records,
+    result_order,
 )
 from sandbox.capabilities.base import HostCall
 from sandbox.capabilities.http_fetch import SAFE_METHODS
@@ -73,6 +74,8 @@ _FUNCTIONS: Final[dict[bytes, type[HostCall]]] = {
     decisions.URL: decisions.Decide,
     durable_steps.BEGIN_URL: durable_steps.BeginStep,
     durable_steps.END_URL: durable_steps.EndStep,
+    result_order.SAVE_URL: result_order.SaveOrder,
+    result_order.READ_URL: result_order.ReadOrder,
     entries.URL: entries.ReadBatch,
     generated_defaults.URL: generated_defaults.KeepDefaults,
     local_zone.URL: local_zone.ReadLocalZone,

@@ -202,6 +202,10 @@ class StepsPort(Protocol):
     def open(self) -> Collection[int]:
         """The numbers of the steps whose bodies are running."""
 
+    @property
+    def earlier_order(self) -> list[str]:
+        """The results of the `order.save` calls of earlier attempts."""
+
     def add_call(self, step: int, number: int) -> None: ...
 
     def note_exit(self) -> None:

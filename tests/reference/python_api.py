@@ -190,7 +190,9 @@ def sdk_blocks() -> Iterator[str]:
     yield from module_blocks("akshi.", paths)
     yield "## akshi_testing"
     names = ("ask", "request", "host", "Failed", "Host", "Refusal")
-    yield from module_blocks("akshi_testing.", ["sandbox/sdk/python/akshi_testing.py"], names)
+    modules = ("__init__", "_host", "_abi")
+    paths = [f"sandbox/sdk/python/akshi_testing/{module}.py" for module in modules]
+    yield from module_blocks("akshi_testing.", paths, names)
 
 
 def client_blocks() -> Iterator[str]:

@@ -18,7 +18,7 @@ def test_earlier_results_are_shortened_before_earlier_messages(
     guest, monkeypatch, context_chars, has_results
 ):
     akshi, testing = guest
-    monkeypatch.setattr(testing, "_ABOUT_CONVERSATION", ())  # `fetch` answers these calls
+    monkeypatch.setattr(testing._host, "_ABOUT_CONVERSATION", ())  # `fetch` answers these calls
     unread = list(range(12))
     stored = {}
     prompts = []

@@ -4,6 +4,7 @@ import pytest
 
 from akshi_mesh.client import NotCompleted
 from tests.promises.world import wait_until
+from tests.sandbox.racing_programs import CASES, END, STEPS
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.stories.both_tiers import out_of, running_tiers
 
@@ -129,3 +130,29 @@ def test_secret_is_not_stored_as_an_outcome(tiers):
     with pytest.raises(NotCompleted, match="could not be stored") as failed:
         tier.run(code)
     assert SECRET not in str(failed.value.task)
+
+
+def test_replay_takes_the_path_of_the_first_run(tiers):
+    # Tier 1 keeps so costly a task in memory. `test_replay_order.py` kills its node instead.
+    tier = tiers[2]
+    cases = [code.replace("'a'", f"'a{at}'") for at, (code, _) in enumerate(CASES.values())]
+    # The decision shows what the first run saw, so a replay that sees anything else fails.
+    seen = out_of(approved(tier, STEPS + "\n".join(cases) + END))
+    assert len(seen) == 12
+    assert ["timed a3", "list price"] in seen
+
+
+def test_step_that_timed_out_in_a_host_call_lets_its_task_park_and_never_returns(tier):
+    code = """
+    async def live_price():
+        await http.fetch_async(SITE + "/a/priceTIER", method="POST")
+        await akshi.sleep_async(3)
+        return "live"
+    try:
+        out = await asyncio.wait_for(akshi.step_async(live_price), 0.5)
+    except TimeoutError:
+        out = "list"
+    await akshi.approval_async("book at " + out)
+    """
+    assert out_of(approved(tier, code, "async")) == "list"
+    assert tier.site.paths.count(f"/a/price{tier.number}") <= 1

@@ -192,11 +192,16 @@ def sdk_files() -> dict[str, str]:
     return {str(path.relative_to(SDK)): path.read_text("utf-8") for path in paths}
 
 
+def guest_sdk_files() -> dict[str, str]:
+    """Like `sdk_files`, without the mock host."""
+    files = sdk_files().items()
+    return {path: text for path, text in files if not path.startswith("akshi_testing/")}
+
+
 @cache
 def _sdk() -> dict[str, Module]:
     files = {path.name: path.read_text("utf-8") for path in sorted(GUEST.glob("akshi_*.py"))}
-    files |= sdk_files()
-    del files["akshi_testing.py"]
+    files |= guest_sdk_files()
     return dict(_module(Path(file), text) for file, text in files.items())
 
 

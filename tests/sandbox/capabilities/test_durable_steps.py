@@ -57,3 +57,11 @@ async def test_end_waits_for_the_databases_and_then_stores_the_outcome():
     context.steps.settle.assert_awaited_once_with(4)
     await call.perform(context, "")
     context.steps.finish.assert_called_once_with(4, '{"value": 1}')
+
+
+async def test_cancelled_step_ends_without_waiting_for_the_databases():
+    call = EndStep.read(posted("4 "))
+    context = Mock()
+    await call.prepare(context)
+    await call.perform(context, "")
+    assert [made[0] for made in context.steps.method_calls] == ["abandon"]

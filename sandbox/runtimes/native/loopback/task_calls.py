@@ -14,6 +14,7 @@ from sandbox.capabilities import generated_defaults
 from sandbox.capabilities.body_store import BodyStore
 from sandbox.capabilities.durable_steps import BEGIN_URL, END_URL
 from sandbox.capabilities.reserved_urls import url_starts_with
+from sandbox.capabilities.result_order import READ_URL, SAVE_URL
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats import json_cbor
 from sandbox.formats.original import Original
@@ -423,6 +424,8 @@ def _hash_of_step(request: Argument) -> bytes | None:
     """Return the hash to store for the begin or the end of a step, or None for another request."""
     if url_starts_with(request, (END_URL,)):
         return UNMATCHED_HASH  # a replay gets the outcome from the step's begin
+    if url_starts_with(request, (SAVE_URL, READ_URL)):
+        return UNMATCHED_HASH  # a replay reads the order, and does not save it again
     if isinstance(request, bytes) and url_starts_with(request, (BEGIN_URL,)):
         return (STEP_HASH_PREFIX + hashlib.sha256(request).digest())[:32]
     return None

@@ -124,7 +124,9 @@ class RunnerChannel:
             if isinstance(event, str):
                 await self._send(event, CANCEL)
             else:
-                await self._send(event.id, Run(_NO_LIMITS, json.dumps(event.facts)))
+                steps = event.calls.steps  # None in `agents test`, whose mock host has the order
+                has_order = steps is None or bool(steps.earlier_order)
+                await self._send(event.id, Run(_NO_LIMITS, json.dumps(event.facts)), flag=has_order)
 
     async def _answer(
         self,
@@ -165,9 +167,9 @@ class RunnerChannel:
         except ActFailed as refused:
             return refused.fault
 
-    async def _send(self, task_id: str, frame: Frame) -> None:
+    async def _send(self, task_id: str, frame: Frame, *, flag: bool = False) -> None:
         async with self._sending:
-            await self._stream.send_all(addressed(task_id, frame))
+            await self._stream.send_all(addressed(task_id, frame, flag=flag))
 
     async def _receive(self) -> tuple[str, bool, Frame]:
         while True:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from sandbox.hostcall import FUNCTIONS, WORKER_FUNCTIONS
-from sandbox.runtimes.python.source import SDK, sdk_files
+from sandbox.runtimes.python.source import SDK, guest_sdk_files
 
 # The runner shares the codec of WebAssembly workers, so that both tiers refuse the same arguments.
 # The copies move into a private package, as an agent may have its own `sandbox` or `identity`.
@@ -38,8 +38,7 @@ _CPU_FILES: Final = (
 
 def runner_files(folder: str) -> dict[str, str]:
     """Return the text of each file by its path, with the modules in `folder`. This blocks."""
-    modules = sdk_files() | _bindings() | _PLACEHOLDERS
-    del modules["akshi_testing.py"]
+    modules = guest_sdk_files() | _bindings() | _PLACEHOLDERS
     for module in _COPIED:
         path = f"{module.replace('.', '/')}.py"
         text = (SDK.parents[2] / path).read_text("utf-8")

@@ -6,7 +6,7 @@ import math
 from akshi_values import Approval, Fault, NotApproved
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._host import _async, _named, _plain, _refuse_in_step, _timeout_ms, runtime
+from akshi._host import _async, _named, _plain, _refuse_in_step, _timeout_ms, _turn, runtime
 
 _DECIDE = "http://task.akshi.internal/decide"
 _TIMEOUT_S_MAX = 30 * 24 * 3_600
@@ -40,7 +40,8 @@ def approval(summary: str, *, data: object = None, timeout: float | None = None)
     _require_sendable(body)
     request = {"url": _DECIDE, "method": "POST", "body": body}
     try:
-        answer = json.loads(runtime.call(_http_fetch.fetch, json.dumps(request)))
+        with _turn(body):
+            answer = json.loads(runtime.call(_http_fetch.fetch, json.dumps(request)))
     except Fault as fault:
         if fault.code == "approval-denied":
             raise NotApproved("not approved", fault.why) from None

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar, copy_context
-from typing import Any
+from typing import Any, Self
 
 from akshi_values import Fault, Json, Parts
 from componentize_py_types import Err
@@ -28,10 +28,15 @@ class SdkState:
         # The `_letters` of the model replies that name a host under akshi.internal.
         self.suspect_replies: set[bytes] = set()
         self.step_counts: dict[str, Iterator[int]] = {}  # numbers the steps that are identical
+        self.has_order = False  # an earlier run may have recorded the order of its results
+        self.timeouts = 0  # that have expired; see `_activity`
 
 
 _state = SdkState(nullcontext())
 _is_in_step = ContextVar("akshi_step", default=False)
+_has_turn = ContextVar("akshi_turn", default=False)  # in the thread of a `NAME_async` call
+# A task that uses one of these is likely to run again, so its order is worth recording.
+_LASTING = ("approval", "ask", "receive", "sleep")
 
 
 class runtime:
@@ -49,6 +54,10 @@ class runtime:
     @staticmethod
     def is_in_step() -> bool:
         return _is_in_step.get()
+
+    @staticmethod
+    def raise_if_ended() -> None:
+        """Raise an exception if nobody waits for the current thread any longer."""
 
     @staticmethod
     def state() -> SdkState:
@@ -80,6 +89,53 @@ class runtime:
         )
 
 
+class Turn:
+    """A block around a call, which ends when the call may return. See `_order`.
+
+    This base class never waits. It serves where the order of results needs no record.
+    """
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: Any) -> None:
+        pass
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _traceback: Any) -> None:
+        pass
+
+    def wait_for_replay(self) -> None:
+        """Wait until a step's body may run. A step that had been cancelled waits for ever."""
+
+    async def await_replay(self) -> None:
+        """Like `wait_for_replay`."""
+
+    async def awaited[ResultT](self, call: Callable[[], ResultT]) -> ResultT:
+        """Like `runtime.awaited`, for a call inside the block."""
+        return await runtime.awaited(call)
+
+
+def _turn(name: str, *, lasts: bool = True, abandon: Callable[[], None] | None = None) -> Turn:
+    """Return the turn of a call, which a replay finds by `name` and the count of such calls.
+
+    `lasts` makes the task record its order. `abandon` is called if the call is cancelled.
+    """
+    if runtime.as_step is None or runtime.is_in_step() or _has_turn.get():
+        return Turn()
+    from akshi._order import Order, OrderedTurn
+
+    try:
+        state = runtime.state()
+    except Fault:  # there is no task, which the call itself reports
+        return Turn()
+    # Several threads may get here at once.
+    order = vars(state).get("order") or vars(state).setdefault("order", Order(state))
+    return OrderedTurn(order, name, lasts=lasts, abandon=abandon)
+
+
 def _async[**Parameters, ResultT](
     function: Callable[Parameters, ResultT],
 ) -> Callable[Parameters, Coroutine[Any, Any, ResultT]]:
@@ -87,7 +143,8 @@ def _async[**Parameters, ResultT](
 
     @functools.wraps(function)
     async def sibling(*arguments: Parameters.args, **named: Parameters.kwargs) -> ResultT:
-        return await runtime.awaited(functools.partial(function, *arguments, **named))
+        async with _turn(function.__name__, lasts=function.__name__ in _LASTING) as turn:
+            return await turn.awaited(functools.partial(function, *arguments, **named))
 
     sibling.__name__ += "_async"
     return sibling

@@ -10,14 +10,14 @@ import time
 import typing
 from annotationlib import Format, get_annotations
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from types import CoroutineType, SimpleNamespace
 from typing import Any, overload
 
 from akshi_values import BadInput, Fault, GiveUp, Json, Rejected, StepFailed
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._host import SdkState, _base64, _is_in_step, runtime
+from akshi._host import SdkState, Turn, _base64, _is_in_step, _turn, runtime
 from akshi._step_classes import check_return_type
 from akshi._step_identity import defined_as, identity_of, name_of
 from akshi._step_values import rebuilt, rebuilt_error, stored, stored_error
@@ -28,6 +28,7 @@ _OUTCOME_BYTES_MAX = (512 << 10) - 16  # a request's body, less the step's numbe
 _TEXT_CHARS_MAX = 2_000  # of an exception's message
 _BUSY_PAUSE_S = 0.05  # while the audit log's rate limit refuses the end of a step
 _KEPT_ERRORS = (Rejected, BadInput, GiveUp)  # subclasses first
+_CANCELLED = {"fault": "cancelled", "text": "the step was cancelled in an earlier run"}
 
 
 def step[**Parameters, ResultT](
@@ -57,11 +58,13 @@ def step[**Parameters, ResultT](
     if runtime.is_in_step():
         return function(*arguments, **keywords)
     this = _Step(function, arguments, keywords)
-    this.begin()
-    if not this.outcome:
-        with this.running():
-            this.returned(function(*arguments, **keywords))
-        this.end()
+    with this.turn() as turn:
+        this.begin()
+        if not this.outcome:
+            turn.wait_for_replay()
+            with this.running():
+                this.returned(function(*arguments, **keywords))
+            this.end()
     return typing.cast(ResultT, this.result())
 
 
@@ -82,7 +85,9 @@ async def step_async[**Parameters, ResultT](
 async def step_async(function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
     """Like `step`. It awaits an `async def`, and runs any other function in a thread.
 
-    A step that is cancelled has no outcome. If it had sent SQL, the task's outcome is unknown.
+    If the task runs again, its steps return in the same order. A step that was cancelled, as by
+    `asyncio.wait_for`, does not run again, and never returns. If it had sent SQL, the task's
+    outcome is unknown.
     """
 
     async def run() -> Any:
@@ -98,11 +103,13 @@ async def step_async(function: Callable[..., Any], /, *arguments: Any, **keyword
     if runtime.is_in_step():
         return await run()
     this = _Step(function, arguments, keywords)
-    await runtime.awaited(this.begin)
-    if not this.outcome:
-        with this.running():
-            this.returned(await run())
-        await runtime.awaited(this.end)
+    async with this.turn() as turn:
+        await turn.awaited(this.begin)
+        if not this.outcome:
+            await turn.await_replay()
+            with this.running():
+                this.returned(await run())
+            await turn.awaited(this.end)
     return this.result()
 
 
@@ -130,12 +137,20 @@ class _Step:
         self._state: SdkState | None = None  # if the step is recorded
         self._cause: Exception | None = None
 
+    def turn(self) -> Turn:
+        return _turn(self._key, abandon=self._abandon)
+
+    def _abandon(self) -> None:
+        if self._state is not None:
+            with suppress(Fault):  # the step has ended already, or the task is ending
+                _end_step(self._number, "")
+
     def begin(self) -> None:
         if runtime.as_step is None:
             return
         found = _call("begin-step", self._key)
         if "outcome" in found:
-            self.outcome = json.loads(found["outcome"])
+            self.outcome = json.loads(found["outcome"]) if found["outcome"] else _CANCELLED
             return
         self._number = found["step"]
         # What the body adds to the SDK's state must go into the outcome, as a replay skips it.
@@ -208,16 +223,8 @@ class _Step:
 
     def _store(self) -> None:
         text = self._encoded(self.outcome)
-        while True:
-            try:
-                _call("end-step", f"{self._number} {text}")
-            except Fault as refused:
-                if refused.code != "rate-limited":
-                    raise
-                time.sleep(_BUSY_PAUSE_S)
-            else:
-                self.outcome = json.loads(text)
-                return
+        _end_step(self._number, text)
+        self.outcome = json.loads(text)
 
     def result(self) -> Any:
         outcome = self.outcome
@@ -260,6 +267,18 @@ def _from_annotation(function: Callable[..., Any], value: Any) -> Any:
     returned = SimpleNamespace(__annotations__={"return": annotations["return"]})
     names = inspect.unwrap(function).__globals__
     return from_json(typing.get_type_hints(returned, names, include_extras=True)["return"], value)
+
+
+def _end_step(number: int, outcome: str) -> None:
+    while True:
+        try:
+            _call("end-step", f"{number} {outcome}")
+        except Fault as refused:
+            if refused.code != "rate-limited":
+                raise
+            time.sleep(_BUSY_PAUSE_S)
+        else:
+            return
 
 
 def _call(path: str, body: str) -> Any:

@@ -8,7 +8,7 @@ from wit_world.imports import http_fetch as _http_fetch
 from wit_world.imports import task as _task
 
 from akshi._files import _loaded, _parts, _written
-from akshi._host import _async, _checked_ms, _refuse_in_step, _timeout_ms, runtime
+from akshi._host import _async, _checked_ms, _refuse_in_step, _timeout_ms, _turn, runtime
 from akshi._http import _JOURNALS
 
 _WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
@@ -123,7 +123,8 @@ class task:
         if timeout is not None:
             asked = f'{{"parts":{asked},"timeout_ms":{_timeout_ms(timeout)}}}'
         _refuse_in_step("task.ask")
-        found = json.loads(runtime.call(_task.ask, asked))
+        with _turn("ask"):
+            found = json.loads(runtime.call(_task.ask, asked))
         if found is None:
             raise TimeoutError(f"no reply within {timeout} s")
         reply = Message.read(found)

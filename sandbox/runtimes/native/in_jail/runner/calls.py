@@ -177,6 +177,12 @@ def _raise_if_abandoned() -> None:
         raise asyncio.CancelledError
 
 
+def raise_if_ended() -> None:
+    """Raise `Err` if the thread's task has ended, or `CancelledError` if its coroutine has."""
+    current_task()
+    _raise_if_abandoned()
+
+
 def _result(pending: Future[Any]) -> str:
     if abandoned := _job.abandoned:
         wait((pending, abandoned), return_when=FIRST_COMPLETED)

@@ -22,6 +22,7 @@ from typing import Any, NoReturn
 
 import akshi
 import akshi_agent
+from akshi._activity import count_timeouts
 from akshi._agent import _FAILURES, _SCHEMA_QUERY, _why
 from akshi._host import SdkState, runtime
 
@@ -86,6 +87,8 @@ def _install_hooks() -> None:
     hooks.bound = calls.bound
     hooks.as_step = calls.as_step
     hooks.is_in_step = calls.is_in_step
+    hooks.raise_if_ended = lambda: runtime.call(calls.raise_if_ended)
+    count_timeouts()
     akshi._together = calls.together
     akshi_agent._tag_requests()
     akshi_agent._propagate_task_ids()
@@ -126,14 +129,14 @@ def _listen(
     parser = AddressedParser(FrameKind.RUN, FrameKind.ANSWER)
     try:
         while data := connected.recv(64 << 10):
-            for task_id, _, frame in parser.feed(data):
+            for task_id, has_order, frame in parser.feed(data):
                 if isinstance(frame, Answer):
                     if pending := link.results.pop(frame.number, None):
                         pending.set_result(frame.result)
                 elif isinstance(frame, Run):
-                    link.tasks[task_id] = RunnerTask(
-                        task_id, frame.task, SdkState(threading.Lock())
-                    )
+                    state = SdkState(threading.Lock())
+                    state.has_order = has_order
+                    link.tasks[task_id] = RunnerTask(task_id, frame.task, state)
                     start(link.tasks[task_id])
                 elif loop.is_running() and (task := link.tasks.get(task_id)):
                     loop.call_soon_threadsafe(loop.call_later, _CANCEL_GRACE_S, _cancel, task)
