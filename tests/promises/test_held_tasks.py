@@ -68,6 +68,8 @@ def test_task_waits_after_two_crashes_and_can_be_cancelled(node: Node) -> None:
         world.wait_until(lambda: running(node) == 1, "task that runs again")
     assert running(node) == 0
     assert "the node crashed twice" in node.must("why", task_id).out
+    (paused,) = node.must("task", "list", "--paused").out.splitlines()
+    assert (paused.split()[0], ", paused" in paused) == (task_id, True)
     node.must("task", "cancel", task_id)
     task = node.process.client.call(task_api.wait, task_id, wait_s=world.WAIT_S)
     assert task["state"] == "TASK_STATE_CANCELED"

@@ -414,12 +414,13 @@ def test_order_that_is_cancelled_after_a_finished_step_names_it_and_has_no_doubt
 
 
 def test_order_that_is_cancelled_inside_its_second_step_is_in_doubt(shop):
-    task = own(shop, order(shop, "halfway", "committed"))
-    answer(shop, "halfway")
-    shop.site.wait_reached("halfway")
+    read = f"once({TEA})"
+    book = f"once({insert('halfway', 'wait')})"
+    task = own(shop, f"in_step({read!r}), in_step({book!r})")
+    backend = shop.wait_running("halfway")
     shop.node.must("task", "cancel", task.id)
     assert type(failure(task)) is OutcomeUnknown
-    shop.site.open("halfway")
+    shop.server.sql(f"SELECT pg_terminate_backend({backend})")
 
 
 @pytest.mark.parametrize("ending", ["reject", "throw", "str"])
