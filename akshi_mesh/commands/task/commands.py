@@ -589,6 +589,7 @@ def list_tasks(
         outcome=outcome,
         is_paused=paused,
         waiting_over_s=None if waiting_over is None else span_s(waiting_over),
+        limit=limit,
     )
     tasks, more = page_at(fetch, before=before, limit=limit)
     names = _names(session)

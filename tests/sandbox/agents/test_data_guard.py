@@ -26,7 +26,6 @@ def test_task_does_not_run_while_the_audit_log_is_unavailable(tmp_path):
     guard = DataGuard(context, task, context.spec.filesystem_mounted)
     session = Mock(outcome=AsyncMock())
     session.attempt.context.worker_lease.postgres = None
-    session.attempt.context.steps.failure_note.return_value = ""
 
     failure = trio.run(guard.outcome, session, Mock())
     session.outcome.assert_not_called()
@@ -39,7 +38,7 @@ def test_answer_that_crosses_a_shutdown_still_fails_if_it_skipped_a_step():
     session = Mock(outcome=AsyncMock(return_value=answer), kill_reason=KillReason.NODE_STOPS)
     context = session.attempt.context
     context.is_cancelled = context.agent.uses_runner = False
-    context.steps = Mock(has_skipped=True, has_crashed=False, failure_note=str)
+    context.steps = Mock(has_skipped=True, has_crashed=False)
     guard = DataGuard(Mock(), Mock(), mounts=())
     assert trio.run(guard.outcome, session, Mock()).code == "nondeterministic"
 
