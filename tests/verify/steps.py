@@ -282,7 +282,7 @@ MODEL = Model(
     code_faults=[
         CodeFault("no mark", TaskPostgres.needs_mark, "return not (", "return False and ("),
         CodeFault(
-            "any step removes the mark", TaskSteps.finish, "self._owns_connections()", "True"
+            "any step removes the mark", TaskSteps.finish, "if self._owns_connections()", "if True"
         ),
         CodeFault("one mark for all steps", TaskSteps.finish, "postgres.forget_marks()", "pass"),
         CodeFault(

@@ -41,6 +41,7 @@ _SHOWN: Final[dict[str, type[HostCall]]] = (
     | {MOUNT_FUNCTION: FUNCTIONS["filesystem.read-file"], USE_FUNCTION: _UsePostgres}
 )
 DOES: Final = {name: call.past_tense for name, call in _SHOWN.items() if call.past_tense}
+DOES["step.begin"] = "began a step"  # it has no effect, but is audited
 Mark = Literal["call", "effect", "no", "asked"]
 # A call's outcome comes from its latest audit record. Events not listed here are ignored.
 _VERDICTS: Final[dict[str, tuple[str, str]]] = {  # event: (status style, label)

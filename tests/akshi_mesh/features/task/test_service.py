@@ -13,6 +13,7 @@ from akshi_mesh.features.task.service import TaskService
 from akshi_mesh.router import CommitWindow
 from identity.trust import CapRight
 from sandbox.pacing.spans import Span, Tracer
+from sync.clock import Moment
 from sync.storage.database import Database
 from sync.tasks.events import StartAttempt
 from sync.tasks.sender import NewTask
@@ -53,7 +54,7 @@ async def test_api_client_is_not_presented_to_agent_as_owner() -> None:
     me = ME.public_key
     mesh: Any = SimpleNamespace(transaction=nullcontext, tasks=SimpleNamespace(submit=submit))
     commit = CommitWindow(mesh, is_busy=bool).commit
-    others = SERVICES | {"agents": (), "clock": lambda: None, "commit": commit}
+    others = SERVICES | {"agents": (), "clock": lambda: Moment(0.0, 0), "commit": commit}
     database = Database.open(":memory:", schemas=())
     service = TaskService(database, mesh, UNUSED, UNUSED, UNUSED, did=ME, **others)
     editor = Caller("editor", frozenset({"task:write"}), frozenset({CapRight("a2a", f"{ME}/a")}))
@@ -80,7 +81,7 @@ async def test_resent_message_creates_one_span(monkeypatch: pytest.MonkeyPatch) 
     mesh: Any = SimpleNamespace(transaction=nullcontext, after_commit=lambda _: None, tasks=tasks)
     others = SERVICES | {
         "agents": (),
-        "clock": lambda: None,
+        "clock": lambda: Moment(0.0, 0),
         "commit": CommitWindow(mesh, is_busy=bool).commit,
         "tracer": Tracer(ended.append),
     }

@@ -71,6 +71,6 @@ def test_use_of_a_postgres_database_is_listed_as_an_effect() -> None:
 
 def test_every_function_with_effect_has_description() -> None:
     functions = (*FUNCTIONS.values(), *GUARDED_FUNCTIONS.values())
-    assert DOES.keys() - {"filesystem.mount", "postgres.use"} == {
+    assert DOES.keys() - {"filesystem.mount", "postgres.use", "step.begin"} == {
         function.name for function in functions if function.effect is not Effect.NONE
     }
