@@ -243,6 +243,7 @@ class OpenHostCall:
     @contextmanager
     def parkable(self, waiting: WaitTerms) -> Iterator[None]:
         self.waiting = waiting
+        self.is_woken = False  # the caller checks for its result before it blocks
         try:
             with self._node.watch(waiting.keys, self.wake):
                 self._shared.waits(self)

@@ -549,6 +549,7 @@ class WaitForTasks(_SubtaskCall):
     """Return the A2A Task that first ended or asks, or `null` after the timeout.
 
     With `{"at_work": ids}`, return immediately: `true` if any of the tasks is running, else `null`.
+    With `{"all": ids}`, return `true` once each has ended or asks, or `null` after the timeout.
     """
 
     name = "a2a.wait"
@@ -559,11 +560,16 @@ class WaitForTasks(_SubtaskCall):
     ids: tuple[str, ...]
     timeout_ms: int
     only_looks: bool = False
+    needs_all: bool = False
 
     @classmethod
     def read(cls, ids: object, timeout_ms: int) -> Self:
         if isinstance(ids, dict) and ids.keys() == {"at_work"}:
             return cls(guest_json.check_ids(ids["at_work"]), 0, only_looks=True)
+        if isinstance(ids, dict) and ids.keys() == {"all"}:
+            return cls(
+                guest_json.check_ids(ids["all"]), min(timeout_ms, WAIT_MS_MAX), needs_all=True
+            )
         if isinstance(ids, dict) and ids.keys() == {"relay"}:
             return cast(Self, RelayQuestion(guest_json.check_ids([ids["relay"]])[0]))
         return cls(guest_json.check_ids(ids), min(timeout_ms, WAIT_MS_MAX))
@@ -571,7 +577,12 @@ class WaitForTasks(_SubtaskCall):
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - override
         return Flow(carrier=Carrier.SUBTASK)
 
-    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
+    async def perform(self, context: CallContext, target: str) -> str:
+        if self.needs_all:  # the timeout counts from the call's start, so these waits share it
+            for id in self.ids:
+                if await WaitForTasks((id,), self.timeout_ms).perform(context, target) == "null":
+                    return "null"
+            return "true"
         # The wait is limited by the guest's timeout and the expiry of its task.
         with context.parkable(self.waiting):
             return await context.wait_with_clock_paused(context.waited(self.first_ended(context)))

@@ -293,6 +293,14 @@ async def test_task_can_only_query_the_status_of_its_own_subtasks() -> None:
     assert isinstance(await call("a2a.wait", json.dumps({"at_work": ["f" * 64]}), 0), Fault)
 
 
+async def test_task_can_only_wait_for_all_of_its_own_subtasks() -> None:
+    call = guest(FakeNode())
+    id = await call(*SEND)
+    assert await call("a2a.wait", json.dumps({"all": []}), 0) == "true"
+    fault = await call("a2a.wait", json.dumps({"all": ["f" * 64, id]}), 0)
+    assert fault == Fault(FaultCode.INVALID, f"{'f' * 64} was not sent by this task")
+
+
 async def test_time_limit_pauses_while_waiting_for_another_agent(
     autojump_clock: trio.testing.MockClock,
 ) -> None:

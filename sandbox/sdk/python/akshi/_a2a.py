@@ -3,14 +3,28 @@
 # ruff: noqa: ASYNC109 - `timeout` limits the other agent, and is not a cancellation scope
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
-from akshi_values import Ended, Fault, Message, Parts, joined
+from akshi_values import Ended, Fault, Json, Message, Parts, is_file, joined
 from wit_world.imports import a2a as _a2a
 
 from akshi._files import _loaded, _parts, _written
-from akshi._host import _TIMEOUT_MS_MAX, _as_first_read, _async, _checked_ms, _timeout_ms, runtime
+from akshi._host import (
+    _TIMEOUT_MS_MAX,
+    _as_first_read,
+    _async,
+    _checked_ms,
+    _named,
+    _plain,
+    _timeout_ms,
+    runtime,
+)
+
+if TYPE_CHECKING:
+    from akshi_schema.convert import Shape
+
+_TARGETS_MAX = 256  # the node's limit for one wait
 
 
 class a2a:
@@ -21,23 +35,39 @@ class a2a:
         @overload
         @staticmethod
         def request[ResultT](
-            target: str, data: object, *, returns: type[ResultT], timeout: float | None = None
+            target: str,
+            data: object,
+            *,
+            files: Sequence[Json] = (),
+            returns: type[ResultT],
+            timeout: float | None = None,
         ) -> ResultT: ...
 
         @overload
         @staticmethod
         def request(
-            target: str, data: object, *, returns: object = None, timeout: float | None = None
+            target: str,
+            data: object,
+            *,
+            files: Sequence[Json] = (),
+            returns: object = None,
+            timeout: float | None = None,
         ) -> Any: ...
 
     @staticmethod
     def request(
-        target: str, data: object, *, returns: object = None, timeout: float | None = None
+        target: str,
+        data: object,
+        *,
+        files: Sequence[Json] = (),
+        returns: object = None,
+        timeout: float | None = None,
     ) -> Any:
         """Send `data` to another agent as JSON, wait, and return the JSON of its result.
 
         `data` may contain dataclasses, dates, decimals and enums. With `returns`, the result is
-        converted to that type, and unknown keys are ignored.
+        converted to that type, and unknown keys are ignored. `files` are items of `task.files` or
+        results of `akshi.files.part`, and the other agent finds them in its `task.files`.
 
         Raises:
             Fault: The task did not complete. The code is the task's, such as "invalid-input" or
@@ -50,21 +80,55 @@ class a2a:
 
         shape = convert.shape_of(Any if returns is None else returns)
         timeout_ms = _TIMEOUT_MS_MAX if timeout is None else _timeout_ms(timeout)
-        task_id = a2a.send(target, [{"data": convert.to_json(data)}])
-        ended = a2a.wait([task_id], timeout_ms)
-        if ended is None:
-            a2a.cancel(task_id)
-            raise TimeoutError(f"{target} did not answer in time")
-        if ended.question is not None:
-            a2a.cancel(task_id)
-            raise Fault("input-required", f"{target} asked a question; use a2a.send and a2a.reply")
-        if not ended.completed:
-            raise Fault(ended.code or "unknown", f"{target}: {ended.why}")
-        try:
-            result = shape.read_parts(ended.parts, convert.RESULT)
-        except convert.Mismatch as mismatch:
-            raise Fault("invalid-result", f"the result of {target}: {mismatch}") from None
-        return _as_first_read(result, shape.classes, task_id)
+        task_id = a2a.send(target, _request_parts(data, files))
+        return _result_of(target, task_id, a2a.wait([task_id], timeout_ms), shape)
+
+    @staticmethod
+    def request_all(
+        targets: Iterable[str],
+        data: object,
+        *,
+        files: Sequence[Json] = (),
+        returns: object = None,
+        timeout: float | None = None,
+    ) -> dict[str, Any]:
+        """Send the same request to up to 256 agents, and wait for all of them.
+
+        Return a dict in the order of `targets`. Each value is what `request` would have returned,
+        or the `Fault` or `TimeoutError` that it would have raised. `timeout` limits the whole wait,
+        and the tasks that are unfinished by then are cancelled.
+
+        Raises:
+            Fault: This agent lacks the `a2a` capability, or the wait would deadlock.
+        """
+        from akshi_schema import convert
+
+        if isinstance(targets, str):
+            raise TypeError(f"the targets must be a list of agents, but got {_named(targets)}")
+        answers: dict[str, Any] = dict.fromkeys(targets)
+        if len(answers) > _TARGETS_MAX:
+            raise ValueError(f"expected at most {_TARGETS_MAX} targets, but got {len(answers)}")
+        shape = convert.shape_of(Any if returns is None else returns)
+        timeout_ms = _TIMEOUT_MS_MAX if timeout is None else _timeout_ms(timeout)
+        parts = _request_parts(data, files)
+        sent = {}
+        for target in answers:
+            try:
+                sent[target] = a2a.send(target, parts)
+            except Fault as fault:
+                if fault.code in ("capability-denied", "cancelled"):  # not about this target
+                    raise
+                answers[target] = fault
+        if sent:
+            # The node keeps the deadline. Timeouts from a clock here could differ in a replay.
+            runtime.call(_a2a.wait, json.dumps({"all": list(sent.values())}), timeout_ms)
+        for target, task_id in sent.items():
+            ended = a2a.wait([task_id], 0)
+            try:
+                answers[target] = _result_of(target, task_id, ended, shape)
+            except (Fault, TimeoutError) as error:
+                answers[target] = error
+        return answers
 
     @staticmethod
     def send(
@@ -135,23 +199,71 @@ class a2a:
         @overload
         @staticmethod
         async def request_async[ResultT](
-            target: str, data: object, *, returns: type[ResultT], timeout: float | None = None
+            target: str,
+            data: object,
+            *,
+            files: Sequence[Json] = (),
+            returns: type[ResultT],
+            timeout: float | None = None,
         ) -> ResultT: ...
 
         @overload
         @staticmethod
         async def request_async(
-            target: str, data: object, *, returns: object = None, timeout: float | None = None
+            target: str,
+            data: object,
+            *,
+            files: Sequence[Json] = (),
+            returns: object = None,
+            timeout: float | None = None,
         ) -> Any: ...
 
     @staticmethod
     async def request_async(
-        target: str, data: object, *, returns: object = None, timeout: float | None = None
+        target: str,
+        data: object,
+        *,
+        files: Sequence[Json] = (),
+        returns: object = None,
+        timeout: float | None = None,
     ) -> Any:
         """Call `request` without blocking the event loop."""
-        return await _async(a2a.request)(target, data, returns=returns, timeout=timeout)
+        return await _async(a2a.request)(
+            target, data, files=files, returns=returns, timeout=timeout
+        )
 
+    request_all_async = staticmethod(_async(request_all))
     send_async = staticmethod(_async(send))
     wait_async = staticmethod(_async(wait))
     reply_async = staticmethod(_async(reply))
     cancel_async = staticmethod(_async(cancel))
+
+
+def _request_parts(data: object, files: Sequence[Json]) -> Parts:
+    parts = list(files)
+    for part in parts:
+        if not (isinstance(part, dict) and is_file(part)):
+            raise TypeError(
+                "files must be a list of items from task.files or akshi.files.part, but has "
+                + _named(part)
+            )
+    return [{"data": _plain(data)}, *parts]
+
+
+def _result_of(target: str, task_id: str, ended: Ended | None, shape: Shape) -> Any:
+    """Return the result of a request after its wait, or raise as `a2a.request` does."""
+    from akshi_schema import convert
+
+    if ended is None:
+        a2a.cancel(task_id)
+        raise TimeoutError(f"{target} did not answer in time")
+    if ended.question is not None:
+        a2a.cancel(task_id)
+        raise Fault("input-required", f"{target} asked a question; use a2a.send and a2a.reply")
+    if not ended.completed:
+        raise Fault(ended.code or "unknown", f"{target}: {ended.why}")
+    try:
+        result = shape.read_parts(ended.parts, convert.RESULT)
+    except convert.Mismatch as mismatch:
+        raise Fault("invalid-result", f"the result of {target}: {mismatch}") from None
+    return _as_first_read(result, shape.classes, task_id)

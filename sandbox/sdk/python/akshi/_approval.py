@@ -22,8 +22,7 @@ def approval(summary: str, *, data: object = None, timeout: float | None = None)
     Args:
         summary: One line of at most 120 characters, by which the request is listed.
         data: Details of about 16 KB at most. It may contain dataclasses, dates and decimals.
-        timeout: The longest wait, in seconds. The wait always ends before the task expires, which
-            is after one day unless its sender has passed `expires_s`.
+        timeout: The longest wait, in seconds. The wait always ends before the task expires.
 
     Raises:
         NotApproved: A person denied the request, or nobody answered in time.

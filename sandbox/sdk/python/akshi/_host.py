@@ -2,6 +2,7 @@
 
 import base64
 import functools
+import json
 import math
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator
@@ -13,6 +14,7 @@ from akshi_values import Fault, Json, Parts
 from componentize_py_types import Err
 
 _PIECE_BYTES = 240 << 10
+_CALL_BYTES_MAX = 1 << 20
 _TIMEOUT_MS_MAX = (1 << 32) - 1
 _THREADS_MAX = 64  # matches the node's limit on concurrent calls per task
 
@@ -75,7 +77,10 @@ class runtime:
         try:
             return function(*arguments)
         except Err as refusal:
-            raise _fault(refusal) from refusal
+            fault = _fault(refusal)
+            if fault.code == "capability-denied" and arguments:
+                fault = _unreadable(arguments[-1]) or fault
+            raise fault from refusal
 
     @staticmethod
     async def awaited[ResultT](call: Callable[[], ResultT]) -> ResultT:
@@ -165,6 +170,24 @@ def _refuse_in_step(name: str) -> None:
 def _fault(refusal: Err) -> Fault:
     fault = refusal.value
     return Fault(fault.code.name.lower().replace("_", "-"), fault.why)
+
+
+def _unreadable(request: object) -> Fault | None:
+    """Return why the node could not read `request`, if it is for a reserved URL and unreadable.
+
+    The node takes such a call for an ordinary HTTP request, and misses the capability for that.
+    """
+    if not (isinstance(request, str) and request.startswith('{"url": "http://')):
+        return None
+    if ".akshi.internal/" not in request[:48]:
+        return None
+    if len(request) > _CALL_BYTES_MAX:
+        return Fault("invalid", f"the data has over {_CALL_BYTES_MAX >> 20} MiB as JSON")
+    try:
+        json.dumps(json.loads(request), ensure_ascii=False).encode()
+    except UnicodeEncodeError as error:
+        return Fault("invalid", f"the data has the lone surrogate {error.object[error.start]!r}")
+    return None
 
 
 def _timeout_ms(timeout_s: float, what: str = "the timeout") -> int:

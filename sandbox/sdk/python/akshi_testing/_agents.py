@@ -46,7 +46,12 @@ class MockAgents:
         return task_id
 
     def _wait(self, task_ids: str, timeout_ms: int) -> str:
-        for task in map(self._task, json.loads(task_ids)):
+        ids = json.loads(task_ids)
+        if isinstance(ids, dict) and "all" in ids:
+            if all(task["status"]["state"] != _WORKING for task in map(self._task, ids["all"])):
+                return "true"
+            ids = []
+        for task in map(self._task, ids):
             if task["status"]["state"] != _WORKING:
                 return json.dumps(task)
         self._elapse(task_ids, timeout_ms)
