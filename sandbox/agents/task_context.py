@@ -266,7 +266,8 @@ class TaskContext:
         if isinstance(request.call, Decide):
             # Programs that answer decisions tell them apart by this line.
             line += f" a decision on the agent's unchecked text: {request.call.summary}"
-            left_s -= self.agent.wall_clock_s  # the agent needs time to act on the answer
+            # The agent needs time to act on the answer, but most of it belongs to the person.
+            left_s -= min(self.agent.wall_clock_s, left_s / 4)
         return Question(
             subject=self.subject(request, state, verdict.target, shown),
             request=shown,

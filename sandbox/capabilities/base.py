@@ -230,7 +230,7 @@ class WaitTerms:
         is_open_ended: The wait may take days. The task is parked immediately, and other tasks run
             even if the agent sets `workers` or the task has read the database or journal.
         uses_clock: The wait counts against the guest's wall-clock limit.
-        is_for_person: Only a user can end the wait, so `akshi-node stop` need not pause the task.
+        is_for_person: The task waits for a user, so `akshi-node stop` need not pause it.
     """
 
     why: str

@@ -185,7 +185,7 @@ class AskSender(CallWithoutTarget):
             (port.reply_key(task_id),),
             timeout_ms=self.timeout_ms,
             is_open_ended=True,
-            is_for_person=self.timeout_ms is None,
+            is_for_person=True,
         )
         begin = partial(port.ask, task_id, number, self.parts_json)
         reply = await context.wait_until(poll, waiting, begin=begin) or poll()

@@ -119,8 +119,12 @@ def test_concurrent_decisions_get_their_own_answers(tier):
 def test_decision_that_nobody_answers_is_a_rejection(tier):
     with pytest.raises(Rejected, match="expires_s"):
         tier.run("akshi.approval('PO-1', timeout=1)")
+
+
+@pytest.mark.job("extended")  # it waits for 45 s
+def test_decision_ends_in_time_for_its_task_to_be_rejected(tier):
     with pytest.raises(Rejected, match="expires_s"):
-        tier.run("akshi.approval('PO-1')", expires_s=30)
+        tier.run("akshi.approval('PO-1')", expires_s=60)
 
 
 def test_decision_needs_one_short_line_and_small_data(tier):

@@ -73,7 +73,7 @@ def test_body_over_the_size_of_an_approval_request_is_refused(size, expected):
     assert isinstance(decide(agent(), request_of("a", data, 60), STATE), expected)
 
 
-EXPIRED = "nobody decided in time; a task lives for one day, unless its sender passes expires_s"
+EXPIRED = "nobody decided in time; a decision ends at its timeout, or with its task (expires_s)"
 
 
 @pytest.mark.parametrize(

@@ -51,12 +51,12 @@ def asking(*, waited, reply=None, has_asked=True):
     return context
 
 
-@pytest.mark.parametrize(("timeout_ms", "is_for_person"), [(None, True), (5, False)])
-async def test_question_waits_for_a_person_unless_it_has_a_timeout(timeout_ms, is_for_person):
+@pytest.mark.parametrize("timeout_ms", [None, 5])
+async def test_question_waits_for_a_person_even_with_a_timeout(timeout_ms):
     context = asking(waited="yes")
     assert await AskSender("[]", True, timeout_ms).perform(context, "") == "yes"
     terms = context.wait_until.call_args.args[1]
-    assert (terms.is_open_ended, terms.is_for_person) == (True, is_for_person)
+    assert (terms.is_open_ended, terms.is_for_person) == (True, True)
     context.ports.conversations.withdraw.assert_not_called()
 
 
