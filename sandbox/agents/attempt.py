@@ -127,6 +127,7 @@ class Attempt:
         self._is_resting = False
         self._is_parked = False
         self.has_staged_sql = False
+        self.called: set[str] = set()  # the names of the host functions, including replayed calls
         self.call_ended = Signal()
         self.check_data: Callable[[], Fault | None] | None = None  # set by `DataGuard`
         consumers = self._ports.consumers
@@ -238,6 +239,7 @@ class Attempt:
             self._report_answer(request, _CALL_LIMIT)
             return _CALL_LIMIT
         self.agent_context.usage.calls[request.function.name] += 1
+        self.called.add(request.function.name)
         opened = self.context.open(request, is_started=call.is_started)
         opened.caller = call.caller
         if call.is_started and not self.context.is_native:
@@ -415,8 +417,17 @@ class Attempt:
         # A URL's query string may contain sensitive data.
         target = request.call.target.partition("?")[0]
         with self._ports.tracer.span(request.function.name, SpanKind.CLIENT, target=target) as span:
-            answer = await self._play(request)
-            if span is not None and isinstance(answer, Fault):
+            if span is None:
+                return await self._play(request)
+            call = self.context.calls[request.number]
+            try:
+                answer = await self._play(request)
+            finally:
+                # A call has one span, from the attempt in which it gets its result.
+                span.is_kept = not (call.is_replayed or self._is_parked)
+                if call.is_marked:
+                    span.began_ns = min(span.began_ns, call.began_ms * 1_000_000)
+            if isinstance(answer, Fault):
                 span.error = answer.code.value
             return answer
 

@@ -2,15 +2,22 @@
 
 That happens for two reasons:
 
-- A task waits for a decision, which can take days. It is *parked*, and holds no process meanwhile.
+- A task waits, perhaps for days. It is *parked*, and holds no process meanwhile.
 - A task of an agent with a database begins its first step beside other tasks. The relay cannot tell
   whose SQL it sees, so each of them is *restarted* in a process of its own.
 
 A task's threads cannot be stopped from outside, and would run its `finally` blocks if it were
 cancelled. So all tasks of a process leave at once, and the process is killed as in a crash. Unlike
 a crash, this waits for a moment at which no call is running and no task has a retry mark.
+
+Parking costs another import, and the replay fails if the agent's calls depend on the real clock. So
+only a decision parks a task at once. For the `PARKED_WAITS`, the task stays until another needs its
+process or its lock. A task that has made one of the `DURABLE_CALLS` was written to be replayed, and
+also leaves after `PARK_AFTER_MS`. The pool asks `is_due` about these waits twice a second
+(`RunnerProcess.park_if_due`).
 """
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -19,6 +26,8 @@ import trio
 
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.worker_session import KillReason, WorkerSession
+from sandbox.capabilities.base import LONG_WAIT_MS
+from sandbox.capabilities.durable_steps import BeginStep
 from sandbox.errors import PortRefused
 from sandbox.pacing.backoff import Backoff
 from sandbox.rules.approvals import DECISION
@@ -27,6 +36,9 @@ from sandbox.runtimes.base import ProgramWorker
 # The first pause lets a task's other coroutines ask for their decisions too.
 PARK_BACKOFF: Final = Backoff(0.25, 4.0, jitter=0)
 SHARED_POLL_S: Final = 0.02
+PARK_AFTER_MS: Final = 60_000  # an import takes seconds, which is little beside such a wait
+PARKED_WAITS: Final = frozenset({"task.ask", "task.wait", "a2a.wait"})
+DURABLE_CALLS: Final = frozenset({BeginStep.name, DECISION})
 
 
 @dataclass(eq=False, repr=False)
@@ -35,6 +47,7 @@ class Tenancy:
 
     session: WorkerSession[Attempt]
     program: ProgramWorker
+    is_turn_wanted: Callable[[], bool]  # whether a task waits for the agent's database and journal
 
     def __post_init__(self) -> None:
         self._attempt = self.session.attempt
@@ -55,9 +68,32 @@ class Tenancy:
 
     @property
     def may_park(self) -> bool:
+        return self._awaits_decision and self._may_leave
+
+    def is_due(self, *, is_wanted: bool) -> bool:
+        if self._awaits_decision:
+            return self._may_leave
+        calls = self._context.calls.values()
+        waits = [call for call in calls if call.request.function.name in PARKED_WAITS]
+        terms = self._attempt.waiting() if waits and self._may_leave else None
+        if terms is None or any(call.ends_soon for call in calls):
+            return False
+        # As in tier 1, only an open-ended wait releases the lock, which prevents lost updates.
+        if self._context.has_turn and not terms.is_open_ended:
+            return False
+        waited_ms = min(call.wall_ms() - call.began_ms for call in waits)
+        if waited_ms >= PARK_AFTER_MS and self._attempt.called & DURABLE_CALLS:
+            return True
+        is_in_the_way = is_wanted or (self._context.has_turn and self.is_turn_wanted())
+        # Most subtasks end sooner than another process could import the agent.
+        return is_in_the_way and (terms.is_long or waited_ms >= LONG_WAIT_MS)
+
+    @property
+    def _may_leave(self) -> bool:
+        """Whether the task only waits, and a replay would neither fail nor repeat its SQL."""
         if self.is_bound or self._context.steps.open or self._attempt.has_staged_sql:
             return False
-        return self._awaits_decision and self._attempt.waiting() is not None
+        return self._attempt.waiting() is not None and not self._context.is_abandoned
 
     @property
     def _awaits_decision(self) -> bool:

@@ -20,9 +20,9 @@ Otherwise, its first use of the database or journal takes the agent's *turn*, an
 Both are only released for an open-ended wait, and a kept task releases the turn only when another
 task needs it. Finally, a task with staged SQL keeps its turn and its process.
 
-Native agents cannot be replayed cheaply, so they keep their process, except while they wait for a
-decision (`tenancy.py`). Their worker decides whether a waiting task releases its slot, which the
-task never reacquires.
+Native agents cannot be replayed cheaply, so they keep their process, unless the runner's tasks are
+parked (`tenancy.py`). Their worker decides whether a waiting task releases its slot, which the task
+never reacquires.
 """
 
 import math
@@ -188,7 +188,7 @@ class WorkerLease:
         if self._spec.is_native and isinstance(lease.worker, ProgramWorker):
             self._program = lease.worker
             if self._spec.uses_runner:
-                self._tenancy = Tenancy(self.session, lease.worker)
+                self._tenancy = Tenancy(self.session, lease.worker, lambda: self.turn.is_wanted)
             self._program.assign(self._assignment(lease.whose))
         elif self._spec.uses_runner:
             self.session.is_pinned_wasm = True
@@ -279,7 +279,7 @@ class WorkerLease:
             self.attempt.checkpoint_if_long_wait()
             if self._tenancy is not None:
                 self._tenancy.park_if_deciding()
-            if self._program is not None and not self._spec.keeps_slots:
+            if self._program is not None and (self._tenancy or not self._spec.keeps_slots):
                 waiting = self.attempt.waiting()
                 self._program.waits(is_long=waiting is not None and waiting.is_long)
         elif self._lingering is None and self.session.nursery is not None:

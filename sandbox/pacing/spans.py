@@ -96,20 +96,23 @@ class Tracer:
         kind: SpanKind = SpanKind.INTERNAL,
         *,
         began_ns: int | None = None,
+        identity: bytes = b"",
         **facts: str,
     ) -> AbstractContextManager[Span | None]:
         """Record the block as a child of the current span. Yields None if not tracing.
 
         `facts` become span attributes. They may contain anything, since secrets are redacted later.
+        With a unique `identity` of 24 bytes or more, the span has the same IDs each time.
         """
         parent = CURRENT.get()
         if self._ended is None or not (parent is None or parent.is_sampled):
             return _NO_SPAN
-        trace_id = secrets.token_hex(16) if parent is None else parent.trace_id
+        identity = identity or secrets.token_bytes(24)
+        trace_id = identity[8:24].hex() if parent is None else parent.trace_id
         span = Span(
             name,
             kind,
-            SpanContext(trace_id, secrets.token_hex(8)),
+            SpanContext(trace_id, identity[:8].hex()),
             "" if parent is None else parent.span_id,
             time.time_ns() if began_ns is None else began_ns,
             facts,

@@ -227,6 +227,12 @@ class Tenant(Protocol):
     def may_park(self) -> bool:
         """Whether the task only waits, for a decision among other things, and can be replayed."""
 
+    def is_due(self, *, is_wanted: bool) -> bool:
+        """Return whether the task should be parked now, if its process has nothing else to do.
+
+        `is_wanted` means that a queued task would get a process if this one ended.
+        """
+
     def restart(self) -> None: ...
 
     def park(self) -> None:

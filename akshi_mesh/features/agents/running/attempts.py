@@ -255,9 +255,18 @@ class Attempts:
         name = attempt.agent
         received_ns = attempt.received_ms * 1_000_000
         about = {"task": attempt.task_id.hex(), "peer": str(Did(attempt.peer))}
-        with tracer.span(f"receive {name}", SpanKind.CONSUMER, began_ns=received_ns, **about):
-            with tracer.span(f"queue {name}", began_ns=received_ns):
-                pass
+        with tracer.span(
+            f"receive {name}",
+            SpanKind.CONSUMER,
+            began_ns=received_ns,
+            identity=attempt.task_id,
+            **about,
+        ) as span:
+            if span is not None and self.running.last_call(attempt.task_id) >= 0:
+                span.is_kept = False  # a replay runs under the span of the first attempt
+            else:
+                with tracer.span(f"queue {name}", began_ns=received_ns):
+                    pass
             await self._attempt(attempt._replace(message=message))
 
     async def _attempt(self, attempt: StartAttempt) -> None:

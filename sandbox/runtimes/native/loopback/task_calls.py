@@ -118,6 +118,11 @@ class TaskCalls(HostCalls):
     def open_steps(self) -> Collection[int]:
         return () if self.steps is None else self.steps.open
 
+    @property
+    def is_replaying(self) -> bool:
+        """Whether the task has yet to repeat a call of an earlier attempt."""
+        return self._read_earlier()
+
     async def start(
         self,
         function: str,

@@ -31,6 +31,7 @@ from sandbox.runtimes.native.loopback.task_calls import TaskCalls
 
 HOST: Final = NATIVE_HOST
 PATHS: Final = ("/task", "/answer")
+HELD_LINES_MAX: Final = 200  # of a replay; enough for a traceback and what led to it
 Message = dict[str, Any]  # an A2A 1.0 Message
 
 
@@ -95,6 +96,7 @@ class ProgramTask:
         self.carried: list[OpenCall] = []
         self.last_prompt = LastPrompt()
         self.refused_downloads = RefusedDownloads()
+        self._held_lines = deque[Callable[[], None]](maxlen=HELD_LINES_MAX)
 
     @property
     def described(self) -> Message:
@@ -112,12 +114,24 @@ class ProgramTask:
             "reference_task_ids": message.get("referenceTaskIds") or [],
         }
 
+    def log(self, write_line: Callable[[], None]) -> None:
+        """Write a line to the agent's log, unless an earlier attempt has passed this point.
+
+        Such lines are only written if the replay fails, because they may then show why.
+        """
+        if self.calls.is_replaying:
+            self._held_lines.append(write_line)
+        else:
+            write_line()
+
     def end(self, outcome: Faulted | GuestReturned | None) -> None:
         """End the task unless it has already ended.
 
         An outcome of None means the worker was lost.
         """
         if not self.calls.has_ended:
+            while self._held_lines and self.calls.is_replaying:
+                self._held_lines.popleft()()
             self.calls.end(is_interrupted=outcome is None or self.is_killed)
             if outcome is not None and not self.is_killed:
                 self._frames.send_nowait(outcome)

@@ -4,6 +4,7 @@ import json
 import socket
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NoReturn
 
 import trio
@@ -28,6 +29,9 @@ from sandbox.pacing.socket_stream import FastSocketStream
 from sandbox.runtimes.native.in_jail.runner.frames import (
     CANCEL,
     GIVEN_UP_BYTES,
+    IDLENESS,
+    NO_TASK,
+    REPLAY,
     AddressedParser,
     addressed,
 )
@@ -77,6 +81,8 @@ class RunnerChannel:
         self._open_calls = self._open_bytes = self._unread_chars = 0
         self._call_ended = Signal()
         self._given_up: dict[int, trio.Event] = {}  # for each open call, by the runner's number
+        self._is_idle = False
+        self._idleness_told = Signal()
 
     async def hello(self) -> RunnerHello:
         """Wait for the import. Schemas are public, so they must precede the first task."""
@@ -111,6 +117,9 @@ class RunnerChannel:
                 elif isinstance(frame, Chunk) and len(frame.data) == GIVEN_UP_BYTES:
                     if (number := int.from_bytes(frame.data)) in self._given_up:
                         self._given_up[number].set()
+                elif frame == IDLENESS:
+                    self._is_idle = flag
+                    self._idleness_told.notify()
                 elif not isinstance(frame, GuestReturned):
                     raise ProtocolBroken("worker", why="expected a host call or a result")
                 elif task:
@@ -118,9 +127,18 @@ class RunnerChannel:
                         self.on_out_of_memory()
                     self.finish(task, GuestReturned(frame.ok, frame.text, fuel_used=0))
 
+    async def is_idle(self) -> bool:
+        """Ask whether the tasks have no timer or work of their own. The agent may never answer."""
+        told = self._idleness_told.watch()
+        await self._send(NO_TASK, IDLENESS)
+        await told.wait()
+        return self._is_idle
+
     async def _deliver(self) -> NoReturn:
         while True:
             event = await self.table.next(with_cancels=True)
+            if isinstance(event, ProgramTask) and event.calls.is_replaying:
+                await self._send(event.id, REPLAY)
             if isinstance(event, str):
                 await self._send(event, CANCEL)
             else:
@@ -156,7 +174,9 @@ class RunnerChannel:
             match call.function, call.arguments:
                 case "task.log", (str(level), str(text)):
                     line = WriteLog.read(level, text)
-                    self.log.write_text(line.text, line.level, bytes.fromhex(task.id))
+                    task.log(
+                        partial(self.log.write_text, line.text, line.level, bytes.fromhex(task.id))
+                    )
                     return ""
                 case "task.is-cancelled", _:
                     return "true" if task.cancelled.is_set() else "false"

@@ -3,10 +3,11 @@
 `process.py` has the states of one process, and lists every reason for which it ends.
 
 A task reserves a process before its attempt begins, so waiting for one uses none of its time limit.
-If a new process does not fit, idle ones are ended, and then the task queues.
+If a new process does not fit, idle ones are ended, and then the task queues. Waiting tasks
+are parked to make room for it, if they can be (`sandbox.agents.tenancy`).
 
-Waiting tasks keep their processes, so the budget could deadlock them with their subtasks. A task
-may therefore exceed it if it is nested more deeply than every running task of its agent. The
+Other waiting tasks keep their processes, so the budget could deadlock them with their subtasks. A
+task may therefore exceed it if it is nested more deeply than every running task of its agent. The
 deepest task can always run, and each agent can always run one.
 
 An import that something else kills, such as the OOM killer, says nothing about the agent's code. It
@@ -61,6 +62,14 @@ class RunnerPool:
     budget_bytes: int
     groups: dict[RunnerProcess, RunnerGroup] = field(default_factory=dict)
     queued: dict[RunnerGroup, None] = field(default_factory=dict)  # an ordered set
+
+    @property
+    def over_budget(self) -> str:
+        """The reason for which a task queues when no further process fits."""
+        return (
+            f"another process would exceed the memory budget of {self.budget_bytes >> 20} MiB; "
+            "raise warm_memory_mb in [sandbox]"
+        )
 
     def dispatch(self) -> None:
         for group in list(self.queued):
@@ -236,12 +245,7 @@ class RunnerGroup:
             return ""  # the exception that prevents a deadlock; see the top of this module
         if len(needed) >= (self.spec.workers if self.spec.keeps_slots else BUSY_PROCESSES_MAX):
             return all_busy
-        if self.pool.fits(self._size_bytes):
-            return ""
-        return (
-            f"another process would exceed the memory budget of {self.pool.budget_bytes >> 20} "
-            "MiB; raise warm_memory_mb in [sandbox]"
-        )
+        return "" if self.pool.fits(self._size_bytes) else self.pool.over_budget
 
     def _start(self) -> None:
         pool = self.pool
@@ -306,6 +310,15 @@ class RunnerGroup:
                     process.retire()  # its jail would show empty folders, even after a rebuild
             self.pool.dispatch()
             self.pool.trim()
+            process.park_if_due(self._is_wanted)
+
+    def _is_wanted(self) -> bool:
+        """Return whether a queued task would benefit if one of this agent's processes ended."""
+        return any(
+            group.queue_reason == self.pool.over_budget
+            or (group.spec.name == self.spec.name and group.queue_reason != _IMPORTING)
+            for group in self.pool.queued
+        )
 
     def _note_change(self, process: RunnerProcess) -> None:
         """Record the outcome of an import that has just ended, and serve the queues."""

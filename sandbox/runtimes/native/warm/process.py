@@ -50,6 +50,7 @@ An ordinary exception in a task does not end the process.
 
 import signal
 import socket
+from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
 from enum import Enum, auto
@@ -57,7 +58,7 @@ from typing import Final
 
 import trio
 
-from sandbox.errors import InvalidAgent, ProtocolBroken, first_of
+from sandbox.errors import InvalidAgent, PortRefused, ProtocolBroken, first_of
 from sandbox.hostcall import Faulted, FaultKind, GuestReturned
 from sandbox.jail.launcher import EXIT_MEMORY, SIGNALLED
 from sandbox.jail.memory import TreeMemory
@@ -100,6 +101,8 @@ class RunnerProcess(ProgramProcess):
         self._is_reserved = False
         self._is_retired = False
         self._served: set[str] = set()
+        self._channel: RunnerChannel | None = None
+        self._is_parking = False
 
     @property
     def state(self) -> RunnerState:
@@ -141,6 +144,28 @@ class RunnerProcess(ProgramProcess):
             return []
         return [task.assignment.tenant for task in tasks if task.assignment.tenant]
 
+    def park_if_due(self, is_wanted: Callable[[], bool]) -> None:
+        """Park the tasks if all are due. `is_wanted` tells whether another task needs the room."""
+
+        def are_due() -> bool:
+            tenants = self.tenants()
+            wanted = is_wanted()
+            return bool(tenants) and all(tenant.is_due(is_wanted=wanted) for tenant in tenants)
+
+        async def park(channel: RunnerChannel) -> None:
+            # After a failed write, the remaining tasks wait in memory.
+            with suppress(PortRefused, trio.BrokenResourceError):
+                if await channel.is_idle() and not self.is_ending and are_due():
+                    for tenant in self.tenants():
+                        tenant.park()
+                    self.on_room()  # at once, or other processes would make the same room
+            self._is_parking = False
+
+        is_free = not (self._is_parking or self.is_ending)
+        if self._channel and self._nursery and is_free and are_due():
+            self._is_parking = True
+            self._nursery.start_soon(park, self._channel)
+
     def reserve(self, request: ProcessRequest) -> None:
         """Keep the process for a request that it `suits`, until `end_reservation`."""
         self._is_reserved = True
@@ -173,7 +198,7 @@ class RunnerProcess(ProgramProcess):
             self.size_bytes = await trio.to_thread.run_sync(_resident_bytes, self.pid)
 
     async def _serve_runner(self, connected: socket.socket) -> None:
-        channel = RunnerChannel(
+        channel = self._channel = RunnerChannel(
             connected, self._table, self._finish, self._log, on_out_of_memory=self.retire
         )
         self._table.stays.set()

@@ -69,17 +69,30 @@ class RunnerWorker(NativeWorker):
     def stop_sharing(self) -> None:
         self._group.stop_sharing()
 
+    def waits(self, *, is_long: bool) -> None:
+        if self._has_slot:
+            self._waits_long |= is_long
+            self._processes.waiting.add(self)
+            self.offer_slot()
+
     def offer_slot(self) -> None:
         task = self._task
-        now_s = trio.current_time()
-        self._long_at_s = min(self._long_at_s, now_s + LONG_WAIT_S)
-        is_long = self._waits_long or (self._open_calls > 0 and now_s >= self._long_at_s)
         if task is None or self._process is None or task.calls.has_ended:
             self._processes.waiting.discard(self)
-        elif is_long or self._process.has_room():
+        elif self._lets_next_start(task):
             self._processes.waiting.discard(self)
             self._has_slot = False
             task.assignment.free_slot()
+
+    def _lets_next_start(self, task: ProgramTask) -> bool:
+        if self._group.spec.keeps_slots:
+            # The next task then queues for a process, and this one is parked to make room for it.
+            tenant = task.assignment.tenant
+            return tenant is not None and tenant.is_due(is_wanted=True)
+        now_s = trio.current_time()
+        self._long_at_s = min(self._long_at_s, now_s + LONG_WAIT_S)
+        is_long = self._waits_long or (self._open_calls > 0 and now_s >= self._long_at_s)
+        return is_long or (self._process is not None and self._process.has_room())
 
     def close(self) -> None:
         self.kill()

@@ -16,7 +16,7 @@ from tests.sandbox.runtimes.native_world import needs_jail
 pytestmark = [needs_jail, pytest.mark.slow]
 
 SOURCE = """
-import akshi, os
+import akshi, asyncio, os
 name = os.urandom(8).hex()
 
 def answer(task):
@@ -27,6 +27,8 @@ def answer(task):
         os.abort()
     if task.text == "ask":
         task.ask("Now?")
+    if task.text == "ask, with a timer":  # which keeps the task from being parked
+        asyncio.run(asyncio.wait_for(akshi.task.ask_async("Now?"), 600))
     return name
 """
 AGENT = """
@@ -68,12 +70,21 @@ def load(node, source):
 
 def test_why_names_the_memory_budget(node):
     load(node, SOURCE)
-    first = send(node, "ask")
+    first = send(node, "ask, with a timer")
     wait_until(lambda: state(node, first) == "TASK_STATE_INPUT_REQUIRED", "the question")
     second = send(node, "hi")
     wait_until(lambda: "warm_memory_mb" in node.type("why", second).out, "the reason")
     node.must("task", "cancel", first)
     wait_until(lambda: state(node, second) == "TASK_STATE_COMPLETED", "the queued task")
+
+
+def test_waiting_task_is_parked_when_memory_runs_out(node):
+    load(node, SOURCE)
+    first = send(node, "ask")
+    wait_until(lambda: state(node, first) == "TASK_STATE_INPUT_REQUIRED", "the question")
+    node.ask("self/clerk", "hi")
+    node.must("task", "reply", first, "yes")
+    assert state(node, first) == "TASK_STATE_COMPLETED"
 
 
 def test_subtasks_pass_the_tasks_that_wait_for_memory(node):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -148,3 +149,33 @@ def test_a_trace_follows_a_task_over_nodes() -> None:
 
             world.wait_until(are_complete, "trace of each task")
     assert all(int(span["startTimeUnixNano"]) <= int(span["endTimeUnixNano"]) for span in spans)
+
+
+ASKER = """
+import akshi
+
+def answer(task):
+    for _ in range(3):
+        akshi.a2a.wait([akshi.a2a.send("self/echo", "hi")], 60_000)
+        task.ask("More?")
+    return "done"
+"""
+
+
+def test_replays_repeat_no_span() -> None:
+    with world.directory() as parent, collecting() as (port, spans):
+        (parent / "asker.py").write_text(ASKER)
+        config = f'otel_endpoint = "http://127.0.0.1:{port}"\n' + world.agent("echo", "echo")
+        config += world.agent("asker", parent / "asker.py", capabilities=["a2a"], peers=["self/*"])
+        with world.running(ada := world.node(parent, "ada", config)):
+            ada.process.client.ask("self/asker", "go", on_question=lambda _: "yes")
+
+            def counts() -> Counter[str]:
+                return Counter(span["name"] for span in list(spans))
+
+            world.wait_until(lambda: counts()["run asker"] == 4, "span of each attempt")
+    once = [counts()[name] for name in ("receive asker", "queue asker")]
+    assert (once, counts()["a2a.send"], counts()["a2a.wait"]) == ([1, 1], 3, 3)
+    (received,) = (span for span in spans if span["name"] == "receive asker")
+    parents = {span["parentSpanId"] for span in spans if span["name"] == "run asker"}
+    assert parents == {received["spanId"]}

@@ -75,7 +75,7 @@ class NodeLink:
         self.only_task_id = ""  # for threads that no task started, unless tasks overlap
         self.results: dict[int, Future[Any]] = {}
         self.numbers = itertools.count()
-        self._sending = threading.Lock()
+        self._sending = threading.RLock()  # a finalizer may print while its thread holds this
 
     def send(self, task_id: str, frame: Frame, *, flag: bool = False) -> None:
         assert self.socket is not None, "a child process must exit, and not return from answer()"

@@ -9,6 +9,8 @@ from sandbox.hostcall import Chunk, Frame, FrameKind
 
 NO_TASK: Final = "00" * 32
 CANCEL: Final = Chunk(b"")
+IDLENESS: Final = Chunk(b"idle?")  # the node's question, and with its flag the runner's answer
+REPLAY: Final = Chunk(b"replay")  # precedes a task that has stored calls to repeat
 GIVEN_UP_BYTES: Final = 4
 
 

@@ -27,9 +27,9 @@ from akshi._agent import _FAILURES, _SCHEMA_QUERY, _why
 from akshi._host import SdkState, runtime
 
 from sandbox.hostcall import Answer, FrameKind, GuestReturned, Run
-from sandbox.runtimes.native.in_jail.runner import calls
+from sandbox.runtimes.native.in_jail.runner import calls, idleness, replayed_output
 from sandbox.runtimes.native.in_jail.runner.calls import RunnerTask, link
-from sandbox.runtimes.native.in_jail.runner.frames import NO_TASK, AddressedParser
+from sandbox.runtimes.native.in_jail.runner.frames import IDLENESS, NO_TASK, REPLAY, AddressedParser
 from sandbox.runtimes.native.in_jail.runner.library_hints import library_hint
 from sandbox.runtimes.native.in_jail.runner.own_project import OwnProject
 from sandbox.runtimes.native.write_hints import write_hint
@@ -90,6 +90,7 @@ def _install_hooks() -> None:
     hooks.raise_if_ended = lambda: runtime.call(calls.raise_if_ended)
     count_timeouts()
     akshi._together = calls.together
+    replayed_output.install()
     akshi_agent._tag_requests()
     akshi_agent._propagate_task_ids()
     akshi_agent._allow_many_threads()
@@ -138,6 +139,10 @@ def _listen(
                     state.has_order = has_order
                     link.tasks[task_id] = RunnerTask(task_id, frame.task, state)
                     start(link.tasks[task_id])
+                elif frame == REPLAY:
+                    replayed_output.begin(task_id)
+                elif frame == IDLENESS:
+                    link.send(NO_TASK, IDLENESS, flag=idleness.is_idle())
                 elif loop.is_running() and (task := link.tasks.get(task_id)):
                     loop.call_soon_threadsafe(loop.call_later, _CANCEL_GRACE_S, _cancel, task)
     except BaseException:
@@ -177,6 +182,7 @@ async def _answer_async(world: Any, task: RunnerTask) -> None:
 
 def _finish(task: RunnerTask, outcome: GuestReturned, *, is_out_of_memory: bool = False) -> None:
     del link.tasks[task.id]
+    replayed_output.end(task.id)
     link.send(task.id, outcome, flag=is_out_of_memory)
 
 
