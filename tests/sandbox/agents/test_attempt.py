@@ -301,6 +301,20 @@ async def test_task_can_only_wait_for_all_of_its_own_subtasks() -> None:
     assert fault == Fault(FaultCode.INVALID, f"{'f' * 64} was not sent by this task")
 
 
+async def test_wait_for_all_subtasks_ends_with_the_last_one(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    node = FakeNode()
+    call = guest(node)
+    first, second = await call(*SEND), await call(*SEND)
+    both = json.dumps({"all": [first, second]})
+    node.ended[first] = ENDED
+    assert await call("a2a.wait", both, 2_000) == "null"
+    assert trio.current_time() == 2
+    node.ended[second] = ENDED
+    assert await call("a2a.wait", both, 2_000) == "true"
+
+
 async def test_time_limit_pauses_while_waiting_for_another_agent(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
