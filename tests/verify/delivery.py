@@ -280,7 +280,7 @@ MODEL = Model(
     ],
     code_faults=[
         CodeFault(
-            "a cancel is lost in a crash", TaskReceiver._start, "if row.cancel:", "if False:"
+            "a cancel is lost in a crash", TaskReceiver._start, "if row.cancel and", "if False and"
         ),
         CodeFault(
             "a question is asked twice", Asking.ask, "if same is not None and", "if False and"
