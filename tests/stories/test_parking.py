@@ -37,6 +37,16 @@ def answer(task):
     exec(task.data or task.text, names)
     return {"out": names.get("out")}
 """
+COROUTINE = """
+import akshi
+
+def name(text):
+    return text
+
+async def answer(task):
+    await akshi.step_async(name, task.text)
+    return {"out": task.text + (await akshi.task.ask_async("Which?")).text}
+"""
 AGENT = """
 [[agents]]
 name = "{name}"
@@ -64,6 +74,8 @@ def node():
         config += AGENT.format(name="light", tier=1, limits="")
         config += AGENT.format(name="shop", tier=1, limits="")
         (at / "silent.py").write_text("import akshi\ndef answer(task):\n    akshi.sleep(3_600)\n")
+        (at / "coroutine.py").write_text(COROUTINE)
+        config += AGENT.format(name="shared", tier=2, limits="").replace("puppet", "coroutine")
         config += world.agent("silent", at / "silent.py")
         node = world.node(at, "ann", config)
         node.process.command = (sys.executable, "-I", "-c", NODE)
@@ -174,6 +186,14 @@ def test_waits_that_a_replay_would_harm_keep_their_processes(node):
     wait_until(have_timed_out, "the timeouts")
     tasks["no step"].reply("yes")
     assert [out_of(task) for task in tasks.values()] == [True, True, "yes"]
+
+
+def test_coroutines_that_share_a_process_are_parked_together(node):
+    tasks = [asking(node, letter, "shared") for letter in "abc"]
+    wait_until(lambda: parked(node) >= {task.id for task in tasks}, "three parked tasks")
+    for number, task in enumerate(tasks):
+        task.reply(str(number))
+    assert [out_of(task) for task in tasks] == ["a0", "b1", "c2"]
 
 
 def test_question_releases_the_lock_that_another_task_needs(node):
