@@ -24,13 +24,15 @@ def testing(guest):  # noqa: F811
 def runs_of(akshi, testing, program, kills=(), monkeypatch=None):
     """Return what each run of `program` saw. A run is killed at each host call in `kills`."""
     runs = []
+    names = {}
 
     def answer(_task):
+        nonlocal names
         names = {"akshi": akshi, "__name__": "program"}
         try:
             exec(program, names)
         finally:
-            runs.append(list(names["seen"]))
+            runs.append(names.get("seen_at_kill", list(names["seen"])))
         return "done"
 
     host = testing.host(approves=True)
@@ -39,6 +41,8 @@ def runs_of(akshi, testing, program, kills=(), monkeypatch=None):
 
     def dispatch_or_kill(name, arguments):
         if next(numbers) in kills and not host._log.is_parked:
+            # Unlike a killed process, the main thread goes on until its next call.
+            names["seen_at_kill"] = list(names["seen"])
             host._log.is_parked = host._log.has_waited = True
         return dispatch(name, arguments)
 
@@ -150,3 +154,24 @@ def test_replay_does_without_a_recorded_call_that_never_comes(akshi, testing, mo
 
     testing.host(approves=True, database=True)
     assert testing.ask(akshi.agent(answer)) == "done"
+
+
+def test_log_without_an_order_still_replays(akshi, testing):
+    """Release 0.12 stored the outcomes of steps, but not their order."""
+    results = []
+
+    async def answer(_task):
+        results.append(await asyncio.gather(*(akshi.step_async(draw, n) for n in range(3))))
+        try:
+            await akshi.approval_async("book")
+        finally:
+            host._steps.order = ""
+        return "done"
+
+    host = testing.host(approves=True)
+    assert testing.ask(akshi.agent(answer)) == "done"
+    assert results == [results[0]] * 2
+
+
+def draw(_number):
+    return random.random()

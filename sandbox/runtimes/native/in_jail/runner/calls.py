@@ -178,8 +178,10 @@ def _raise_if_abandoned() -> None:
 
 
 def raise_if_ended() -> None:
-    """Raise `Err` if the thread's task has ended, or `CancelledError` if its coroutine has."""
-    current_task()
+    """Raise `Fault` if the thread's task has ended, or `CancelledError` if its coroutine has."""
+    from akshi._host import runtime
+
+    runtime.call(lambda: current_task().id)
     _raise_if_abandoned()
 
 

@@ -87,7 +87,7 @@ def _install_hooks() -> None:
     hooks.bound = calls.bound
     hooks.as_step = calls.as_step
     hooks.is_in_step = calls.is_in_step
-    hooks.raise_if_ended = lambda: runtime.call(calls.raise_if_ended)
+    hooks.raise_if_ended = calls.raise_if_ended
     count_timeouts()
     akshi._together = calls.together
     replayed_output.install()
