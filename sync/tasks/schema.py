@@ -16,6 +16,7 @@ none. A task writes 5 pages on each side when it is submitted, 4 on each side wh
 from sync.tasks import (
     conversations,
     dropped_turns,
+    early_events,
     marks,
     moving,
     parked,
@@ -189,6 +190,7 @@ SCHEMA = (
     """,
     *conversations.SCHEMA,
     *dropped_turns.SCHEMA,
+    *early_events.SCHEMA,
     *parked.SCHEMA,
     *pauses.SCHEMA,
     *pools.SCHEMA,

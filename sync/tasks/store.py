@@ -21,6 +21,7 @@ from sync.clock import ClockStep
 from sync.sql import SqlConnection
 from sync.tasks import conversations, parked, pauses, pools, progress, running, steps, unsent
 from sync.tasks.dialogue import BUILTIN, NODE_KEY
+from sync.tasks.early_events import EarlyEvents
 from sync.tasks.marks import LAST_NUMBER
 from sync.tasks.rows import (
     RECEIVED,
@@ -88,6 +89,7 @@ class TaskStore:
         self.unsent = unsent.UnsentTasks(database)
         self.running = running.RunningTasks(database)
         self.pauses = pauses.TaskPauses(database)
+        self.events = EarlyEvents(database)
         # Questions about tasks that this node sent, and questions that its own agents asked.
         self.questions = conversations.QuestionTable(database, conversations.Side.SENDER)
         self.asked = conversations.QuestionTable(database, conversations.Side.RECEIVER)

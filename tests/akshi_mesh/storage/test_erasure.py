@@ -15,7 +15,7 @@ ERASED = """
     approvals approvals_seen audit_receipts blob_pieces conversation_messages conversation_notes
     conversations delegations delivered_reminders note_changes own_words task_confirmations
     task_labels task_questions task_steps task_traces tasks_received tasks_sent tool_history
-    turn_changes agent_log_lines
+    turn_changes agent_log_lines task_events
 """
 # The text is deleted when the work is done.
 IN_FLIGHT = """
