@@ -24,6 +24,7 @@ from sync.tasks.rows import (
     Row,
     SentTask,
 )
+from sync.tasks.states import DeliveryStatus
 
 SentStage = Literal["unplaced", "open", "ended"]
 MS_MAX: Final = (1 << 63) - 1  # the largest time that SQLite can compare
@@ -93,6 +94,7 @@ class AwaitedTask(NamedTuple):
     id: bytes
     is_for_pool: bool
     is_subtask: bool
+    is_unsent: bool
     extended_from_ms: int | None  # from when it outlives its signed expiry; None for never
 
 
@@ -198,7 +200,9 @@ class TaskLists:
     def awaited_from(self, peer: bytes) -> list[AwaitedTask]:
         """Return the unfinished tasks that were sent to the node `peer`."""
         sql = (
-            "SELECT id, pool IS NOT NULL, origin_task IS NOT NULL, CASE"
+            "SELECT id, pool IS NOT NULL, origin_task IS NOT NULL,"
+            " id IN (SELECT id FROM tasks_unsent),"
+            f" CASE WHEN counted = {DeliveryStatus.QUEUED} AND NOT progress_count THEN NULL"
             " WHEN extends_to_ms > expires_ms THEN expires_ms WHEN extends_to_ms THEN 0 END"
             f" FROM {_OPEN_SENT} AND peer = ?"
         )

@@ -27,6 +27,7 @@ class Departures:
 
     Attributes:
         has_lapsed: Returns whether the trust in a node has expired, and will not renew by itself.
+        may_dial: Returns whether an untrusted node could still prove to be a fleet member.
     """
 
     mesh: SyncEngine
@@ -34,6 +35,7 @@ class Departures:
     is_removed: Callable[[bytes], bool]
     clock: Callable[[], Moment]
     has_lapsed: Callable[[bytes], bool] = lambda _peer: False
+    may_dial: Callable[[bytes], bool] = lambda _peer: False
     trust_changed: Signal = field(default_factory=Signal)
     _departed_s: dict[bytes, float] = field(default_factory=dict)
 
@@ -64,11 +66,10 @@ class Departures:
                 has_tasks = True
                 await self._end(peer, [task.id for task in lists.awaited_from(peer)])
             elif peer in self._departed_s:
-                is_removed = self.is_removed(peer)
                 ends = {
                     task.id: ends_ms
                     for task in lists.awaited_from(peer)
-                    if (ends_ms := _ends_ms(task, is_removed=is_removed)) is not None
+                    if (ends_ms := self._ends_ms(task, peer)) is not None
                 }
                 has_tasks |= bool(ends)
                 if self._departed_s[peer] + LOST_S <= now_s:
@@ -83,9 +84,10 @@ class Departures:
                     self.mesh.after_commit(self.mesh.tasks.abandon(task_id, peer, self.clock()))
             await trio.lowlevel.checkpoint()
 
-
-def _ends_ms(task: AwaitedTask, *, is_removed: bool) -> int | None:
-    """Return when to stop waiting for a departed node's task, or None to let the task expire."""
-    if task.is_subtask or (task.is_for_pool and is_removed):
-        return 0
-    return task.extended_from_ms
+    def _ends_ms(self, task: AwaitedTask, peer: bytes) -> int | None:
+        """Return when to stop waiting for a departed node's task, or None to let it expire."""
+        if task.is_for_pool and self.is_removed(peer):
+            return 0
+        if task.is_unsent and self.may_dial(peer):
+            return None  # a member that this node has never met also looks removed
+        return 0 if task.is_subtask else task.extended_from_ms

@@ -206,7 +206,7 @@ def _build_departures(node: NodeContext) -> Departures:
         is_member = trust.members.last_of(key) and trust.may_dial(key)
         return is_out(key) and not is_member and not trust.may_return(key)
 
-    departures = Departures(node.mesh, is_revoked, is_removed, now, has_lapsed)
+    departures = Departures(node.mesh, is_revoked, is_removed, now, has_lapsed, trust.may_dial)
     node.mesh.tasks.on_trust_lost.fill(departures.trust_changed.notify)
     trust.listen(lambda _before, _after: departures.trust_changed.notify())
     trust.members.listen(lambda _key: departures.trust_changed.notify())

@@ -134,6 +134,18 @@ async def test_task_at_removed_node_does_not_outlive_its_signed_expiry(autojump_
         assert is_unknown(ann, task_id)
 
 
+@pytest.mark.parametrize("may_be_member", [True, False])
+async def test_unsent_tasks_wait_for_a_node_that_may_be_a_member(autojump_clock, may_be_member):
+    async with open_world() as world:
+        ann, (shop,) = await world.pool(1)
+        ann.departures.may_dial = lambda _peer: may_be_member
+        await depart(ann, shop, ann.removed)
+        subtask = ann.submit(peer=shop.me, origin=Origin(bytes(32), 0))
+        ann.departures.trust_changed.notify()
+        await trio.sleep(LOST_S + 2 * POLL_S)
+        assert ann.view(subtask).is_ended is not may_be_member
+
+
 async def test_sender_counts_each_pool_task_once(autojump_clock):
     async with open_world() as world:
         ann, (member,) = await world.pool(1)
