@@ -108,6 +108,9 @@ class TrustedNodes(Protocol):
         is connected.
         """
 
+    def may_return(self, public_key: bytes) -> bool:
+        """Return whether a node's trust has expired only by a clock that has not settled."""
+
     def name_of(self, public_key: bytes) -> str:
         """Return a node's display name: its local name, else `NAME@FLEET`, else its DID."""
 
