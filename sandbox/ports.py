@@ -201,6 +201,12 @@ class CallMemory(Protocol):
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         """Record, in the open transaction, whether an irreversible call's outcome is unknown."""
 
+    def has_doubt(self, task_id: bytes, number: int) -> bool:
+        """Return what `set_in_doubt` has last recorded for `number`."""
+
+    def drop_staged(self, task_id: bytes, numbers: Iterable[int]) -> None:
+        """In the open transaction, discard the journal entries that these calls have staged."""
+
     def may_have_run(self, task_id: bytes) -> bool:
         """Return whether a restored backup may lack some of the task's calls."""
 

@@ -260,6 +260,7 @@ class Attempt:
         answer = opened.labelled(await self._play_in_span(request))
         self._report_answer(request, answer, is_replayed=opened.is_replayed)
         self.context.note_answer(call, answer)
+        self.context.steps.note_answer(request, answer)
         self._trace(request, answer)
         if request.function.capability is not None and not opened.is_replayed:
             self._ports.log.guest_called(
@@ -569,6 +570,8 @@ class Attempt:
 
     def _consult(self, request: Request) -> NodeState:
         state = self.context.state(request)
+        if late := self.context.steps.late_refusal(request):
+            return replace(state, problem=late)
         try:
             may_repeat = self.repeats.may_repeat(request, state)
         except PortRefused as unreadable:

@@ -9,6 +9,7 @@ from typing import Final
 
 from identity.trust import Capability
 from sandbox.capabilities.base import Effect
+from sandbox.capabilities.durable_steps import BeginStep
 from sandbox.capabilities.result_order import SaveOrder
 from sandbox.gate import Request
 from sandbox.runtimes.base import RETRY_MARK, UNMATCHED_FUNCTIONS, UNMATCHED_HASH
@@ -23,13 +24,13 @@ ENDED_EARLY: Final = (
     "cannot replay the task: it ended before a step or a call of an earlier attempt. Read the"
     " clock, and anything else that decides what the task does, in akshi.step"
 )
-_UNDONE_WRITES: Final = (
+STAGED_WRITES: Final = (
     "journal.append",
     "journal.append-to",
     "journal.append-files",
     "journal.update-records",
-    "task.progress",
 )
+_UNDONE_WRITES: Final = (*STAGED_WRITES, "task.progress")
 
 
 def is_lasting(request: Request) -> bool:
@@ -40,6 +41,8 @@ def is_lasting(request: Request) -> bool:
     function = request.function
     if isinstance(request.call, SaveOrder):
         return request.call.lasts
+    if isinstance(request.call, BeginStep):  # a repeatable step's time counts from its first begin
+        return request.call.terms.within_ms > 0
     if function.effect is Effect.LOCAL:
         return function.name not in _UNDONE_WRITES
     return (

@@ -9,7 +9,7 @@ start of one long POST, which ends with the task, or with its step (`task_steps.
 
 The retry mark is a stored call that no attempt repeats. An attempt that finds one fails before the
 agent runs. A task whose mark a restored backup may lack asks first (`postgres_repeats.py`).
-A grant with `retry` omits the second line, and nothing else.
+A grant with `retry` omits the second line, and nothing else. A repeatable step omits only the mark.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -20,13 +20,14 @@ import trio
 
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.postgres_repeats import ask_to_repeat
+from sandbox.agents.step_tries import TOO_LATE, StepTry
 from sandbox.audit import RECORDS_PER_S, AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable, Fault, FaultCode, PortRefused
 from sandbox.ports import FINISHED_SQL, AttemptFailed
 from sandbox.rules import postgres_admission, postgres_labels
 from sandbox.rules.labels import CLEAN, LabelRules
 from sandbox.runtimes.base import DATABASE_MARK, STEP_HASH_PREFIX
-from sandbox.runtimes.postgres_port import DatabaseTraffic
+from sandbox.runtimes.postgres_port import ConnectionTrouble, DatabaseTraffic
 
 POLL_S: Final = 0.5  # how long a shutdown may wait for a task that is now waiting for the user
 _NO_CALL: Final = -1  # stands for the number of a host call, in the audit log and in doubts
@@ -51,6 +52,8 @@ class TaskPostgres:
         self.end_if_refused: Callable[[], Fault | None] = lambda: _ENDED
         self.used_outside = ""
         self.keeps_mark = False
+        self.trouble = ConnectionTrouble()
+        self._excused_cuts = 0
         self._context = context
         self._steps = context.steps
         self._task = context.task
@@ -104,7 +107,15 @@ class TaskPostgres:
             self.admitted[name] = DatabaseTraffic()
 
     def needs_mark(self, name: str) -> bool:
-        return not (self._marked.is_set() or self.agent.grant(name).retry)
+        tries = self._repeatable_tries()
+        are_marked = bool(tries) and all(this.is_marked for this in tries)
+        return not (self._marked.is_set() or are_marked or self.agent.grant(name).retry)
+
+    def _repeatable_tries(self) -> Sequence[StepTry]:
+        """Return the open tries, if a statement can only be that of a repeatable step."""
+        tries = self._steps.open_tries()
+        is_own = not (self._steps.is_process_shared or self.used_outside)
+        return tries if is_own and all(this.terms.within_ms for this in tries) else ()
 
     async def store_mark(self, name: str, mark: Callable[[], Awaitable[int]]) -> None:
         async with self._admitting:
@@ -117,17 +128,36 @@ class TaskPostgres:
             await self._wait_for_shutdown()
             self._decide(name)
             self._refuse_outside_step(has_steps=self._steps.has_begun or self._had_steps)
-            number = await mark()
-            self._decide(name)  # nothing may be stored for a task that has ended
-            await self._flush_mark()
-            # A step that has ended in the meantime did not know this mark, so it is still stored.
-            self._marks.append(number)
-            self._marked.set()
+            self._refuse_late()
+            if tries := self._repeatable_tries():
+                await self._flush_doubts([this.number for this in tries])
+                for this in tries:
+                    this.is_marked = True
+            else:
+                # If the server closed the connection now, no step would know the mark to remove.
+                with trio.CancelScope(shield=True):
+                    await self._add_mark(name, mark)
+                await trio.lowlevel.checkpoint_if_cancelled()
             self._decide(name)
+
+    async def _add_mark(self, name: str, mark: Callable[[], Awaitable[int]]) -> None:
+        number = await mark()
+        self._decide(name)  # nothing may be stored for a task that has ended
+        await self._flush_doubts([_NO_CALL])
+        # A step that has ended in the meantime did not know this mark, so it is still stored.
+        self._marks.append(number)
+        self._marked.set()
+
+    def _refuse_late(self) -> None:
+        steps = self._steps
+        if any(steps.tries.is_late(this, is_sql=True) for this in steps.open_tries()):
+            raise PortRefused(TOO_LATE.code, TOO_LATE.why)
 
     def note_statement(self, name: str) -> None:
         self._refuse_outside_step(has_steps=self._steps.has_begun)
         self._has_sent = True
+        for this in self._steps.open_tries():
+            this.has_sent_sql = True
         self._is_unsettled = True
         if not self._steps.open:  # even with `retry`, the rows may differ after a long wait
             self.used_outside = name
@@ -145,6 +175,20 @@ class TaskPostgres:
     @property
     def cuts(self) -> int:
         return sum(traffic.cuts for traffic in self.admitted.values())
+
+    @property
+    def _has_cuts(self) -> bool:
+        return self.cuts > self._excused_cuts
+
+    def excuse_cuts(self, *, after: int) -> bool:
+        """Leave the doubt about the latest cuts to the open repeatable steps, if they caused them.
+
+        Return whether they did. `after` is the number of cuts before one of these steps began.
+        """
+        if self._marked.is_set() or after > self._excused_cuts or not self._repeatable_tries():
+            return False
+        self._excused_cuts = self.cuts
+        return True
 
     @property
     def is_busy(self) -> bool:
@@ -165,7 +209,7 @@ class TaskPostgres:
         if not self._has_sent:
             return
         # While the lock is held, the mark of a further statement may be on its way to the disk.
-        is_open = self.keeps_mark or self.is_busy or self.cuts or self._admitting.locked()
+        is_open = self.keeps_mark or self.is_busy or self._has_cuts or self._admitting.locked()
         self._is_unsettled = bool(is_open or not is_last)
         memory = self._ports.memory
         memory.set_in_doubt(self._task.id, FINISHED_SQL, is_in_doubt=True)
@@ -173,7 +217,7 @@ class TaskPostgres:
 
     def removable_marks(self) -> Sequence[int]:
         """Return the marks that the last open step may remove, once it has its outcome."""
-        return () if self.keeps_mark or self.is_busy or self.cuts else self._marks
+        return () if self.keeps_mark or self.is_busy or self._has_cuts else self._marks
 
     def forget_marks(self) -> None:
         self._marks = []
@@ -212,13 +256,14 @@ class TaskPostgres:
         if self._report is not None:
             self._report.note_fault(_NO_CALL, fault, is_local=False)
 
-    async def _flush_mark(self) -> None:
-        """Make the retry mark durable, with what the sender and a consumer learn of a failure."""
+    async def _flush_doubts(self, numbers: Sequence[int]) -> None:
+        """Make the calls so far durable, with what the sender and a consumer learn of a failure."""
         memory = self._ports.memory
         with self._context.storing([]):
             pass
         with memory.transaction(durable=True):
-            memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=True)
+            for number in numbers:
+                memory.set_in_doubt(self._task.id, number, is_in_doubt=True)
             if self._ports.consumers is not None:
                 self._ports.consumers.note_effect(self._task.id, changes=1)
         await memory.flushed()
@@ -245,7 +290,7 @@ class TaskPostgres:
         that may have sent one was cancelled.
         """
         self._has_ended = True
-        is_in_doubt = bool(self.cuts or (self._steps.open and self._has_sent))
+        is_in_doubt = bool(self._has_cuts or (self._steps.open and self._has_sent))
         if has_failed_itself and (self._marked.is_set() or self._steps.has_begun):
             with suppress(PortRefused), self._ports.memory.transaction():
                 self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=is_in_doubt)

@@ -41,7 +41,7 @@ class StepAudit:
         with suppress(PortRefused):
             if not context.answers.is_replaying(next_call):
                 self._record(note)
-        if note.event != "began":
+        if note.event in ("returned", "raised"):
             context.steps.note_ran(note.name)
 
     def began(self, number: int, name: str) -> None:
@@ -65,7 +65,7 @@ class StepAudit:
         if note.event != "began":
             event = AuditEvent.DONE
             function = EndStep.name
-            facts += (("ended", note.event),)
+            facts += (("ended", "returned" if note.event == "returned" else "raised"),)
         record = AuditRecord(
             at_ms=agent_context.host_context.wall_ms(),
             event=event,

@@ -15,7 +15,7 @@ open step wrote a byte, so only the last open step removes the mark.
 """
 
 import json
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
@@ -23,7 +23,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from sandbox.errors import ActFailed, FaultCode, PortRefused
+from sandbox.agents.step_tries import TOO_LATE, StepTries, StepTry
+from sandbox.capabilities.base import TryEnding, TryTerms
+from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
+from sandbox.gate import Answer, Request
 from sandbox.runtimes.base import STEP_HASH_PREFIX
 
 if TYPE_CHECKING:
@@ -51,6 +54,7 @@ class _OpenStep:
     subtasks_before: int
     files_before: frozenset[tuple[str, str, int]]
     cuts_before: int
+    this_try: StepTry
     calls: list[int] = field(default_factory=list)
 
 
@@ -67,6 +71,7 @@ class TaskSteps:
         self.is_process_shared = False
         self.marks: set[int] = set()
         self.postgres: TaskPostgres | None = None
+        self.tries = StepTries(context)
         self._context = context
         self._begun: set[int] = set()
         self._has_exited = False
@@ -111,25 +116,45 @@ class TaskSteps:
 
     def has_call(self, number: int) -> bool:
         """Return whether an open step has made the call `number`."""
-        return any(number in reversed(step.calls) for step in self._open.values())
+        return self._try_of(number) is not None
 
-    def begin(self, number: int, name: str, answer: str) -> None:
+    def _try_of(self, number: int) -> StepTry | None:
+        steps = self._open.values()
+        return next((step.this_try for step in steps if number in reversed(step.calls)), None)
+
+    def open_tries(self) -> list[StepTry]:
+        return [step.this_try for step in self._open.values()]
+
+    def note_answer(self, request: Request, answer: Answer) -> None:
+        self.tries.note_answer(self._try_of(request.number), request, answer)
+
+    def late_refusal(self, request: Request) -> Fault | None:
+        """Return a fault if `request` could repeat an action after its step's time for that."""
+        this = self._try_of(request.number) if self._open and request.call.is_irreversible else None
+        return TOO_LATE if this and self.tries.is_late(this, is_sql=False) else None
+
+    def forget_tries(self, staged: Sequence[str], unknown_count: int) -> None:
+        self.tries.forget(staged, unknown_count)
+
+    def begin(self, number: int, name: str, answer: str, terms: TryTerms) -> None:
         context = self._context
         self._begun.add(number)
         stored = json.loads(answer)
+        this_try = self.tries.begin(number, terms, stored)
         if "outcome" not in stored:
             cuts = self.postgres.cuts if self.postgres else 0
             self._open[number] = _OpenStep(
-                name, len(context.sent), frozenset(context.opened_files), cuts
+                name, len(context.sent), frozenset(context.opened_files), cuts, this_try
             )
             return
         # The step's calls are not replayed, so restore what they would have told the attempt.
-        self.note_ran(name)
+        if not stored.get("never_connected"):
+            self.note_ran(name)
         context.sent.update(stored["subtasks"])
         context.seen_questions.update(stored["questions"])
         context.opened_files.update(map(tuple, stored["files"]))
 
-    async def settle(self, number: int) -> None:
+    async def settle(self, number: int, ending: TryEnding) -> None:
         step = self._step(number)
         postgres = self.postgres
         if postgres is None:
@@ -142,8 +167,11 @@ class TaskSteps:
             is_left_open = postgres.is_busy and self._owns_connections()
         if is_left_open:  # or the next task could commit that transaction
             postgres.abort_busy()
-        if postgres.cuts > step.cuts_before:  # the step stays open, which keeps the mark
-            raise ActFailed(FaultCode.UNKNOWN, _CUT.format(step.name))
+        if postgres.cuts > step.cuts_before:
+            # The step stays open, which keeps the mark. A repeatable one can still end as failed.
+            step.this_try.is_cut = True
+            if ending is TryEnding.RETURNED or not postgres.excuse_cuts(after=step.cuts_before):
+                raise ActFailed(FaultCode.UNKNOWN, _CUT.format(step.name))
         if is_left_open:
             postgres.keeps_mark = True  # it may have committed earlier statements
             self._open.pop(number, None)
@@ -155,33 +183,41 @@ class TaskSteps:
         assert self.postgres is not None
         return len(self._open) == 1 and not (self.is_process_shared or self.postgres.used_outside)
 
-    def finish(self, number: int, outcome: str) -> None:
+    def finish(self, number: int, outcome: str, ending: TryEnding) -> str:
         step = self._step(number)
         postgres = self.postgres
         marks: Collection[int] = ()
         if postgres is not None:
             postgres.store_doubt(is_last=self._owns_connections())
             marks = postgres.removable_marks() if self._owns_connections() else ()
-        self._store(number, outcome, marks)
+        verdict = self.tries.finish(step.this_try, ending, step.calls)
+        self._store(number, outcome, marks, verdict)
         # If the commit fails after all, the stored mark stays, which errs on the safe side.
         del self._open[number]
-        self.note_ran(step.name)
+        if not verdict.get("never_connected"):
+            self.note_ran(step.name)
         if postgres is not None and marks:
             self.marks.difference_update(marks)
             postgres.forget_marks()
+        return json.dumps(verdict or None)
 
     def abandon(self, number: int) -> None:
-        if self.marks or (self.postgres is not None and self.postgres.is_busy):
+        this_try = self._step(number).this_try
+        is_marked = self.marks or this_try.is_marked
+        if is_marked or (self.postgres is not None and self.postgres.is_busy):
             # Its thread may go on with its SQL. So the step stays open, which keeps the mark.
-            self._store(number, "", ())
+            self._store(number, "", (), {})
         else:
-            self.finish(number, "")
+            self.finish(number, "", TryEnding.FAILED)
 
-    def _store(self, number: int, outcome: str, marks: Collection[int]) -> None:
+    def _store(
+        self, number: int, outcome: str, marks: Collection[int], verdict: dict[str, object]
+    ) -> None:
         context = self._context
         step = self._step(number)
         stored = {
             "outcome": outcome,
+            **verdict,
             "subtasks": dict(islice(context.sent.items(), step.subtasks_before, None)),
             "questions": context.seen_questions,
             "files": sorted(context.opened_files - step.files_before),

@@ -242,6 +242,23 @@ class WaitTerms:
     is_for_person: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class TryTerms:
+    """Which try of which step begins. `within_ms` is 0 unless the step is repeatable."""
+
+    series: str  # the same for all tries of a step
+    index: int = 0
+    within_ms: int = 0
+
+
+class TryEnding(StrEnum):
+    """How the agent says that a try of a step has ended."""
+
+    RETURNED = "returned"
+    FAILED = "failed"
+    AGAIN = "again"  # it has failed, and the agent wants another try
+
+
 class StepRecorder(Protocol):
     """Records the steps of one attempt; see `sandbox.agents.task_steps`."""
 
@@ -249,14 +266,20 @@ class StepRecorder(Protocol):
     def earlier_order(self) -> list[str]:
         """The results of the `order.save` calls of earlier attempts."""
 
-    def begin(self, number: int, name: str, answer: str) -> None:
+    def begin(self, number: int, name: str, answer: str, terms: TryTerms) -> None:
         """Open the step `number`, unless `answer` is its stored outcome."""
 
-    async def settle(self, number: int) -> None:
+    async def settle(self, number: int, ending: TryEnding) -> None:
         """Wait until the step's databases are at rest. Raises ActFailed if it cannot end."""
 
-    def finish(self, number: int, outcome: str) -> None:
-        """Store the step's outcome in the open transaction. Raises PortRefused."""
+    def finish(self, number: int, outcome: str, ending: TryEnding) -> str:
+        """Store the step's outcome in the open transaction, and return the verdict on its try.
+
+        Raises PortRefused.
+        """
+
+    def forget_tries(self, staged: Sequence[str], unknown_count: int) -> None:
+        """In the open transaction, drop what failed tries in tier 1 have left."""
 
     def abandon(self, number: int) -> None:
         """Like `finish`, for a step that was cancelled, and whose body may still be running."""

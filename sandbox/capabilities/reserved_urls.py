@@ -76,6 +76,7 @@ _FUNCTIONS: Final[dict[bytes, type[HostCall]]] = {
     durable_steps.END_URL: durable_steps.EndStep,
     result_order.SAVE_URL: result_order.SaveOrder,
     result_order.READ_URL: result_order.ReadOrder,
+    durable_steps.FORGET_URL: durable_steps.ForgetTries,
     entries.URL: entries.ReadBatch,
     generated_defaults.URL: generated_defaults.KeepDefaults,
     local_zone.URL: local_zone.ReadLocalZone,

@@ -43,6 +43,28 @@ class DatabaseTraffic:
         return self.cuts > 0
 
 
+@dataclass(slots=True)
+class ConnectionTrouble:
+    """Counts why a process's connections have failed, which decides whether a step is repeated.
+
+    Attributes:
+        failed_logins: The server was away, or did not let the node in.
+        refusals: The node or a person did not allow a connection or a statement.
+        lost: The server has closed a connection. A pool may hand that out much later, and the node
+            does not see it fail, so each of these explains one later failure.
+    """
+
+    failed_logins: int = 0
+    refusals: int = 0
+    lost: int = 0
+
+    def take_lost(self) -> bool:
+        """Return whether a lost connection can explain a failure, and use it up."""
+        is_found = self.lost > 0
+        self.lost = max(0, self.lost - 1)
+        return is_found
+
+
 class AgentPostgresPort(Protocol):
     """An agent's databases, under its current configuration."""
 
@@ -63,7 +85,9 @@ class AgentPostgresPort(Protocol):
 
 
 class TaskPostgresPort(Protocol):
-    """One attempt's use of its agent's databases."""
+    """One attempt's use of its agent's databases. The relay sets `trouble` to its process's."""
+
+    trouble: ConnectionTrouble
 
     @property
     def agent(self) -> AgentPostgresPort: ...

@@ -11,7 +11,7 @@ A task's entries stay private ("staged") until the task succeeds. New entries ar
 committed ones. An author starts a new log (an "epoch") for a journal in each run of the node.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from identity.envelope import Author
@@ -231,6 +231,12 @@ class JournalWriter:
         self._staged_bytes.forget(task_id)
         self._staging = None
         self.store.pending.drop_staged(task_id, after=number)
+
+    def drop_staged_by(self, task_id: bytes, numbers: Iterable[int]) -> None:
+        """Discard the entries that a task staged with its host calls `numbers`."""
+        self._staged_bytes.forget(task_id)
+        self._staging = None
+        self.store.pending.drop_staged_by(task_id, numbers)
 
     def introduce(self, agent: bytes, *, node: bytes, attestation: bytes) -> None:
         """Store the signed statement that `node` runs the local agent `agent`.

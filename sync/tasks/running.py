@@ -228,7 +228,7 @@ class RunningTasks:
 
     def may_have_run(self, task_id: bytes) -> bool:
         """Return whether a restore may have lost some of the task's work, even if it runs again."""
-        return self._has_mark(task_id, _MAY_HAVE_RUN)
+        return self.has_doubt(task_id, _MAY_HAVE_RUN)
 
     def set_may_have_run(self, task_id: bytes, *, may_have_run: bool) -> None:
         """Mark a task for `may_have_run`, or unmark it because the owner accepts any repeat."""
@@ -236,7 +236,7 @@ class RunningTasks:
 
     def must_ask_again(self, task_id: bytes) -> bool:
         """Return whether the task's next change to the outside needs approval, after a restore."""
-        return self.may_have_run(task_id) and not self._has_mark(task_id, _MAY_CHANGE)
+        return self.may_have_run(task_id) and not self.has_doubt(task_id, _MAY_CHANGE)
 
     def allow_changes(self, task_id: bytes) -> None:
         self.set_in_doubt(task_id, _MAY_CHANGE, is_in_doubt=True)
@@ -250,9 +250,9 @@ class RunningTasks:
         )
         return bool(self._db.value(sql, (task_id, _HAS_ACTED, FINISHED_SQL)))
 
-    def _has_mark(self, task_id: bytes, mark: int) -> bool:
+    def has_doubt(self, task_id: bytes, number: int) -> bool:
         sql = "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ? AND number = ?"
-        return bool(self._db.value(sql, (task_id, mark)))
+        return bool(self._db.value(sql, (task_id, number)))
 
     def hold(self, task_id: bytes, why: str) -> None:
         """Pause a task that is not running, in the open transaction."""

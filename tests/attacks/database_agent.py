@@ -135,6 +135,16 @@ def in_step(code):
     return akshi.step(run, code)
 
 
+def in_repeatable_step(code, within=3_600):
+    import akshi
+
+    return akshi.step(akshi.repeatable(within=within)(run_again), code)
+
+
+def run_again(code):
+    return eval(code)
+
+
 def together(*codes, timeout=None):
     """Run each of `codes` as a step at the same time, and return their results or errors."""
     import akshi

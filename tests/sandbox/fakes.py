@@ -112,6 +112,9 @@ class FakeNode:
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         assert self._depth, "recorded outside of a transaction"
 
+    def has_doubt(self, task_id: bytes, number: int) -> bool:
+        return False
+
     def may_have_run(self, task_id: bytes) -> bool:
         return False
 

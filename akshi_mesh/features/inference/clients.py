@@ -89,6 +89,12 @@ class _NoMemory:
     def set_in_doubt(self, task_id: bytes, number: int, *, is_in_doubt: bool) -> None:
         """Record nothing."""
 
+    def has_doubt(self, task_id: bytes, number: int) -> bool:  # noqa: ARG002 - protocol
+        return False
+
+    def drop_staged(self, task_id: bytes, numbers: Iterable[int]) -> None:
+        """Change nothing."""
+
     def may_have_run(self, task_id: bytes) -> bool:  # noqa: ARG002 - protocol
         return False
 

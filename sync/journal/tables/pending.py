@@ -1,5 +1,6 @@
 """Store local entries until they are signed. `../writer.py` shows their states."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from sync.journal.entry import Entry
@@ -86,6 +87,12 @@ class PendingEntries:
             " AND NOT EXISTS (SELECT 1 FROM journal_committed WHERE task = ?1)",
             (task_id, after),
         )
+
+    def drop_staged_by(self, task_id: bytes, numbers: Iterable[int]) -> None:
+        """Delete the entries that a running task has staged with its host calls `numbers`."""
+        sql = "DELETE FROM journal_staged WHERE task = ? AND number = ?"
+        for number in numbers:
+            self._db.execute(sql, (task_id, number))
 
     def commit(self, task_id: bytes) -> list[bytes]:
         """Mark a task's staged journal entries as committed, so that `release` returns them.

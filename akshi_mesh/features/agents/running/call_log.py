@@ -77,6 +77,14 @@ class CallLog:
         self.running.set_in_doubt(task_id, number, is_in_doubt=is_in_doubt)
 
     @refuse_without_storage()
+    def has_doubt(self, task_id: bytes, number: int) -> bool:
+        return self.running.has_doubt(task_id, number)
+
+    @refuse_without_storage()
+    def drop_staged(self, task_id: bytes, numbers: Iterable[int]) -> None:
+        self.mesh.journals.drop_staged_by(task_id, numbers)
+
+    @refuse_without_storage()
     def may_have_run(self, task_id: bytes) -> bool:
         return self.running.may_have_run(task_id)
 

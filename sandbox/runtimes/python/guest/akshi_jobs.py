@@ -28,6 +28,7 @@ stack = []  # jobs that run, the innermost last
 current = None  # the job whose code runs; None in the main code and in coroutines
 loop = None  # the event loop that waits below the jobs
 block = None  # set by `akshi_calls`: waits up to some seconds for the end of an open call
+carried = ()  # context variables that a job takes from its submitter, not from the job below it
 _locks = weakref.WeakSet()
 _semaphores = weakref.WeakSet()
 _sleep, _wait, _acquire = time.sleep, threading.Condition.wait, threading.Semaphore.acquire
@@ -45,6 +46,7 @@ class Job:
 
     def __init__(self, pool, function) -> None:
         self.pool, self.function, self.future = pool, function, _Future(self)
+        self.values = [variable.get() for variable in carried]
         self.is_independent = not _shares(function)
         self.made = self.waits_for = self.awaiter = None
         self.repeated, self.postponed, self.is_dropped = 0, [], False
@@ -163,6 +165,7 @@ def run_next() -> None:
     below, current, job.repeated = current, job, 0
     stack.append(job)
     job.pool.free -= 1
+    tokens = [variable.set(value) for variable, value in zip(carried, job.values)]
     try:
         result = job.function()
     except SetAside:
@@ -174,6 +177,8 @@ def run_next() -> None:
     else:
         job.future.set_result(result)
     finally:
+        for token in tokens:
+            token.var.reset(token)
         current = below
         stack.pop()
         job.pool.free += 1

@@ -75,6 +75,7 @@ if TYPE_CHECKING:
     from akshi_schema.records import Record, ResultPage
 
     from akshi._records import RecordConflict, RecordFile, Records
+    from akshi._step_tries import repeatable
     from akshi._steps import step, step_async
 
 if sys.platform == "wasi" and "akshi_main" not in sys.modules:
@@ -137,6 +138,7 @@ __all__ = [
     "journal",
     "mcp",
     "records",
+    "repeatable",
     "sleep",
     "sleep_async",
     "spend",
@@ -202,6 +204,10 @@ if not TYPE_CHECKING:  # mypy would accept any misspelled name in this module
 
         Importing them eagerly would take about a seventh of a short task's running time.
         """
+        if name == "repeatable":
+            from akshi._step_tries import repeatable
+
+            return repeatable
         if name in {"step", "step_async"}:
             from akshi import _steps
 

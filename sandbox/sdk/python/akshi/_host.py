@@ -30,12 +30,15 @@ class SdkState:
         # The `_letters` of the model replies that name a host under akshi.internal.
         self.suspect_replies: set[bytes] = set()
         self.step_counts: dict[str, Iterator[int]] = {}  # numbers the steps that are identical
+        # In tier 1, the `unknown` faults of the tries that a later one has made good, by `id`.
+        self.forgiven_faults: dict[int, object] = {}
         self.has_order = False  # an earlier run may have recorded the order of its results
         self.timeouts = 0  # that have expired; see `_activity`
 
 
 _state = SdkState(nullcontext())
 _is_in_step = ContextVar("akshi_step", default=False)
+_current_try: ContextVar[Any] = ContextVar("akshi_try", default=None)  # see `_step_calls`
 _has_turn = ContextVar("akshi_turn", default=False)  # in the thread of a `NAME_async` call
 # A task that uses one of these is likely to run again, so its order is worth recording.
 _LASTING = ("approval", "ask", "receive", "sleep")

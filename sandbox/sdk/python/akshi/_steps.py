@@ -18,8 +18,10 @@ from akshi_values import BadInput, Fault, GiveUp, Json, Rejected, StepFailed
 from wit_world.imports import http_fetch as _http_fetch
 
 from akshi._host import SdkState, Turn, _base64, _is_in_step, _turn, runtime
+from akshi._sleep import sleep, sleep_async
 from akshi._step_classes import check_return_type
 from akshi._step_identity import defined_as, identity_of, name_of
+from akshi._step_tries import Tries
 from akshi._step_values import rebuilt, rebuilt_error, stored, stored_error
 from akshi._task import task
 
@@ -47,6 +49,10 @@ def step[**Parameters, ResultT](
     first run. It may contain standard value types, enums, dataclasses and pydantic models. Other
     mappings become dicts, and NumPy values become plain ones. An exception is stored too.
 
+    If the function fails because a server is away, and has done nothing that lasts, it is called
+    again for up to a minute. To fall back at once, catch the error inside the function. See also
+    `repeatable`.
+
     Raises:
         StepFailed: The function raised an exception, or its result could not be stored. `Rejected`,
             `BadInput`, `GiveUp`, `Fault` and their subclasses are raised as themselves.
@@ -58,14 +64,18 @@ def step[**Parameters, ResultT](
     if runtime.is_in_step():
         return function(*arguments, **keywords)
     this = _Step(function, arguments, keywords)
-    with this.turn() as turn:
-        this.begin()
-        if not this.outcome:
-            turn.wait_for_replay()
-            with this.running():
-                this.returned(function(*arguments, **keywords))
-            this.end()
-    return typing.cast(ResultT, this.result())
+    while True:
+        with this.turn() as turn:
+            this.begin()
+            if not this.outcome:
+                turn.wait_for_replay()
+                with this.running():
+                    this.tries.require_in_time()
+                    this.returned(function(*arguments, **keywords))
+                this.end()
+        if (pause_s := this.next_try()) is None:
+            return typing.cast(ResultT, this.result())
+        sleep(pause_s)
 
 
 @overload
@@ -103,14 +113,18 @@ async def step_async(function: Callable[..., Any], /, *arguments: Any, **keyword
     if runtime.is_in_step():
         return await run()
     this = _Step(function, arguments, keywords)
-    async with this.turn() as turn:
-        await turn.awaited(this.begin)
-        if not this.outcome:
-            await turn.await_replay()
-            with this.running():
-                this.returned(await run())
-            await turn.awaited(this.end)
-    return this.result()
+    while True:
+        async with this.turn() as turn:
+            await turn.awaited(this.begin)
+            if not this.outcome:
+                await turn.await_replay()
+                with this.running():
+                    this.tries.require_in_time()
+                    this.returned(await run())
+                await turn.awaited(this.end)
+        if (pause_s := this.next_try()) is None:
+            return this.result()
+        await sleep_async(pause_s)
 
 
 class _Step:
@@ -133,22 +147,32 @@ class _Step:
         count = next(runtime.state().step_counts.setdefault(digest, itertools.count()))
         label = "".join(letter for letter in self._name if letter.isalnum() or letter == "_")
         self._key = f"{label[:64] or 'step'} {digest} {count}"
+        self.tries = Tries(self._name, function, definition)
         self._number = 0
         self._state: SdkState | None = None  # if the step is recorded
         self._cause: Exception | None = None
 
     def turn(self) -> Turn:
-        return _turn(self._key, abandon=self._abandon)
+        return _turn(self._key + self.tries.terms, abandon=self._abandon)
+
+    def next_try(self) -> float | None:
+        """Prepare another try, and return the pause before it. Return None if there is none."""
+        pause_s = self.tries.next_pause_s(self.outcome)
+        if pause_s is not None:
+            self.outcome = {}
+            self._state = self._cause = None
+        return pause_s
 
     def _abandon(self) -> None:
         if self._state is not None:
             with suppress(Fault):  # the step has ended already, or the task is ending
-                _end_step(self._number, "")
+                _end_step(self._number, "", "failed")
 
     def begin(self) -> None:
         if runtime.as_step is None:
             return
-        found = _call("begin-step", self._key)
+        found = _call("begin-step", self._key + self.tries.terms)
+        self.tries.note_answer(found)
         if "outcome" in found:
             self.outcome = json.loads(found["outcome"]) if found["outcome"] else _CANCELLED
             return
@@ -164,6 +188,7 @@ class _Step:
         token = _is_in_step.set(True)
         try:
             with (
+                self.tries.watching(),
                 runtime.noted_step(self._key.partition(" ")[0]),
                 as_step(self._number, self._state) if as_step and self._state else nullcontext(),
             ):
@@ -174,6 +199,7 @@ class _Step:
             _is_in_step.reset(token)
 
     def returned(self, value: object) -> None:
+        self.tries.ending = "returned"
         try:
             self.outcome = json.loads(self._encoded({"result": stored(value)}))
         except Exception as error:
@@ -193,6 +219,7 @@ class _Step:
             self.outcome["failed"] = type(error).__name__
         if isinstance(error, GiveUp | Fault) and (whole := stored_error(error)):
             self.outcome["error"] = whole
+        self.outcome |= self.tries.judged(error)
 
     def _encoded(self, outcome: Json) -> str:
         if self._state is not None:
@@ -208,12 +235,22 @@ class _Step:
         return text
 
     def end(self) -> None:
-        if self._state is None:
-            return
+        if self._state is not None:
+            self._record()
+        self.tries.clean_up(self.outcome)
+
+    def _record(self) -> None:
         try:
             self._store()
         except (Fault, TypeError, ValueError) as refused:
-            if isinstance(refused, Fault) and refused.code != "not-allowed":
+            code = refused.code if isinstance(refused, Fault) else None
+            if code == "unknown" and self.tries.is_repeatable:
+                # The function has returned, although it never got the answer to a statement.
+                self.tries.ending = "failed"
+                self._failed(refused)
+                self._store()
+                return
+            if code not in (None, "not-allowed"):
                 raise
             # The outcome is too large or holds a secret, but the step must not run again.
             self._state = copy.copy(runtime.state())
@@ -223,7 +260,7 @@ class _Step:
 
     def _store(self) -> None:
         text = self._encoded(self.outcome)
-        _end_step(self._number, text)
+        self.tries.note_answer(_end_step(self._number, text, self.tries.ending))
         self.outcome = json.loads(text)
 
     def result(self) -> Any:
@@ -233,6 +270,8 @@ class _Step:
         runtime.state().suspect_replies.update(map(bytes.fromhex, outcome.get("suspects", ())))
         if "result" in outcome or "value" in outcome:
             return self._rebuilt()
+        if doubt := self.tries.doubt(outcome):
+            raise doubt from self._cause
         if "error" in outcome:
             raise self._rebuilt() from self._cause
         if "fault" in outcome:
@@ -269,19 +308,17 @@ def _from_annotation(function: Callable[..., Any], value: Any) -> Any:
     return from_json(typing.get_type_hints(returned, names, include_extras=True)["return"], value)
 
 
-def _end_step(number: int, outcome: str) -> None:
+def _end_step(number: int, outcome: str, ending: str) -> Any:
     while True:
         try:
-            _call("end-step", f"{number} {outcome}")
+            return _call("end-step", f"{number} {outcome}", headers={"ending": ending})
         except Fault as refused:
             if refused.code != "rate-limited":
                 raise
             time.sleep(_BUSY_PAUSE_S)
-        else:
-            return
 
 
-def _call(path: str, body: str) -> Any:
+def _call(path: str, body: str, **more: object) -> Any:
     # As a JSON string, an outcome full of quotes could exceed the size of a call.
     request = {"url": _ORIGIN + path, "method": "POST", "body_base64": _base64(body.encode())}
-    return json.loads(runtime.call(_http_fetch.fetch, json.dumps(request)))
+    return json.loads(runtime.call(_http_fetch.fetch, json.dumps(request | more)))

@@ -8,7 +8,15 @@ from wit_world.imports import http_fetch as _http_fetch
 from wit_world.imports import task as _task
 
 from akshi._files import _loaded, _parts, _written
-from akshi._host import _async, _checked_ms, _refuse_in_step, _timeout_ms, _turn, runtime
+from akshi._host import (
+    _async,
+    _checked_ms,
+    _current_try,
+    _refuse_in_step,
+    _timeout_ms,
+    _turn,
+    runtime,
+)
 from akshi._http import _JOURNALS
 
 _WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
@@ -35,6 +43,8 @@ class task:
                 part for part in attached if (part.get("filename"), part.get("metadata")) != same
             ]
         attached.append(file)
+        if (calls := _current_try.get()) is not None:
+            calls.attached.append(file)
 
     @staticmethod
     def is_cancelled() -> bool:

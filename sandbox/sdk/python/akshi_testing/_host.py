@@ -41,6 +41,7 @@ _JOURNALS = "http://journal.akshi.internal/"
 _TASK = "http://task.akshi.internal/"
 _DECIDE = _TASK + "decide"
 _DEFAULTS = _TASK + "defaults/"
+_FORGET_TRIES = _TASK + "forget-tries"
 _STEPS = tuple(_TASK + path for path in ("begin-step", "end-step", "save-order", "read-order"))
 _LONG_WAIT_MS = 5_000  # a node does not park a task for a shorter sleep
 _REST_S = 0.05  # without a call, after which a task's threads are taken to be waiting
@@ -131,6 +132,10 @@ class Host:
             return log.answer(("akshi.defaults", (url,)), echo) if log else echo()
         if log is not None and url in _STEPS:
             return self._record_step(log, url.removeprefix(_TASK), _body_of(arguments[0]))
+        if url == _FORGET_TRIES:
+            if log is not None and self._steps.forget(_body_of(arguments[0]).split()[1:]):
+                self._park(log)  # which rolls those writes back
+            return "null"
         is_journal = url.startswith(_JOURNALS) and "journal" in self._stored
         if is_journal or (name not in self.handlers and name.partition(".")[0] in self._stored):
             # A run's writes are rolled back after a wait, so the next run makes them again.

@@ -4,6 +4,7 @@ A node may park a waiting task, and later replay it from its start. The mock hos
 that a test finds the code that a node could not replay.
 """
 
+import hashlib
 import importlib
 import json
 import logging
@@ -134,6 +135,7 @@ class StepLog:
         self._outcomes: dict[int, str] = {}
         # A step's calls to the mock's storage, which a new run must make in its place.
         self._staged: dict[int, list[Callable[[], str]]] = {}
+        self._step_by_result: dict[str, int] = {}  # by the hash of such a call's result
         self._running: ContextVar[tuple[int, object] | None] = ContextVar("step", default=None)
         self._task_state: dict[str, object] = {}  # the attributes of the SDK's `SdkState`
 
@@ -171,7 +173,15 @@ class StepLog:
         result = call()
         if (number := self.current) is not None:
             self._staged[number].append(call)
+            self._step_by_result[hashlib.sha256(result.encode()).hexdigest()[:16]] = number
         return result
+
+    def forget(self, digests: list[str]) -> bool:
+        """Make later runs skip the writes of a step's failed try. Return whether it had any."""
+        numbers = {self._step_by_result.get(digest, -1) for digest in digests} - {-1}
+        for number in numbers:
+            self._staged[number] = []
+        return bool(numbers)
 
     @contextmanager
     def installed(self, log: ReplayLog) -> Iterator[None]:

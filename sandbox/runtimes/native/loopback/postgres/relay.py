@@ -39,6 +39,7 @@ from sandbox.postgres.errors import (
     SHUT_DOWN,
     TOO_MANY_CONNECTIONS,
     DatabaseFailure,
+    RoleTooPowerful,
     StartupRefused,
 )
 from sandbox.postgres.messages import error_response
@@ -52,6 +53,7 @@ from sandbox.runtimes.native.loopback.postgres.urls import name_at
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable
 from sandbox.runtimes.postgres_port import (
     AgentPostgresPort,
+    ConnectionTrouble,
     DatabaseLogin,
     DatabaseTraffic,
     TaskPostgresPort,
@@ -68,6 +70,7 @@ _LOGIN_CHANGED: Final = Fault(
     FaultCode.UNAVAILABLE, "the database's password or address has changed; connect again"
 )
 _LEFT_OPEN: Final = Fault(FaultCode.INVALID, "a step ended while this connection was in use")
+_LOST_MAX: Final = 64  # no pool holds more connections
 _SQLSTATES: Final = {
     FaultCode.NOT_ALLOWED: NOT_PERMITTED,
     FaultCode.RATE_LIMITED: TOO_MANY_CONNECTIONS,
@@ -132,12 +135,14 @@ class PostgresRelay:
         self._port: AgentPostgresPort | None = None  # known from the first task
         self._connections: set[_DriverConnection] = set()
         self._share = BulkShare()
+        self._trouble = ConnectionTrouble()
 
     def recheck(self) -> None:
         """Close the connections that the process's tasks or label no longer allow."""
         for task in self.table.tasks.values():
             if task.assignment.postgres is not None:
                 self._port = task.assignment.postgres.agent
+                task.assignment.postgres.trouble = self._trouble
         if self._port is None:
             return
         for name in self.names:
@@ -192,6 +197,10 @@ class PostgresRelay:
             failure = first_of(failures)
             assert isinstance(failure, DatabaseFailure)
             connection.refuse(str(failure), failure.sqlstate)
+            if isinstance(failure, StartupRefused | RoleTooPowerful):
+                self._trouble.refusals += 1
+            else:
+                self._trouble.failed_logins += 1
         except* PortRefused as refusals:
             refused = first_of(refusals)
             assert isinstance(refused, PortRefused)
@@ -202,6 +211,10 @@ class PostgresRelay:
             connection.refuse(fault.why, _SQLSTATES.get(fault.code, REJECTED))
         if connection.pipe and (fault or connection.pipe.has_server_closed):
             self._note_fault(fault.why if fault else SERVER_CLOSED)
+        if fault and fault.code not in (FaultCode.UNAVAILABLE, FaultCode.RATE_LIMITED):
+            self._trouble.refusals += 1
+        elif fault or (connection.pipe and connection.pipe.has_server_closed):
+            self._trouble.lost = min(self._trouble.lost + 1, _LOST_MAX)
 
     async def _cancel(self, key: CancelKey) -> None:
         """Pass on a cancel request, if it is for one of this process's connections."""

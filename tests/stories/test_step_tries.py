@@ -1,0 +1,231 @@
+"""A step that meets an outage, or is repeatable, gets further tries in both tiers."""
+
+import threading
+from contextlib import closing, contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from akshi_mesh.client import NotCompleted, OutcomeUnknown, Rejected
+from tests.promises import world
+from tests.promises.world import WAIT_S, reserved_port, wait_until
+from tests.sandbox.runtimes.native_world import needs_jail
+from tests.stories.both_tiers import _ASYNC, _PUPPET, Tier, out_of
+
+pytestmark = [pytest.mark.slow, needs_jail]
+
+AGENT = """
+[[agents]]
+name = "plain{tier}"
+source = "../puppet.py"
+tier = {tier}
+labels = false
+capabilities = {{ http_fetch = true, journal = true }}
+endpoints.allowed = ["private http://127.0.0.1:{site}/a", "private http://127.0.0.1:{late}/a"]
+journals = {{ allowed = ["board{tier}"], writable = ["board{tier}"] }}
+approval.http_fetch = false
+
+[[journals]]
+name = "board{tier}"
+"""
+# `await` makes the text a coroutine, which the agent expects.
+START = "await asyncio.sleep(0)\nimport urllib.request\n"
+
+
+class Bank(BaseHTTPRequestHandler):
+    """Answers a path with `hang`, `drop` or `busy` badly the first time, or `always`."""
+
+    def do_POST(self):
+        self.server.paths.append(self.path)
+        is_bad = "always" in self.path or self.server.paths.count(self.path) == 1
+        if is_bad and "hang" in self.path:
+            self.rfile.read()  # until the node is killed
+        elif not (is_bad and "drop" in self.path):
+            self.send_response(503 if is_bad and "busy" in self.path else 200)
+            self.send_header("content-length", "0")
+            self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
+@contextmanager
+def running_bank(port=0):
+    with ThreadingHTTPServer(("127.0.0.1", port), Bank) as bank:
+        bank.paths = []
+        threading.Thread(target=bank.serve_forever, args=[0.02], daemon=True).start()
+        try:
+            yield bank
+        finally:
+            bank.shutdown()
+
+
+@pytest.fixture(scope="module")
+def late_port():
+    """A port that refuses connections, until a test runs a bank there."""
+    with closing(reserved_port()) as reserved:
+        yield reserved.getsockname()[1]
+
+
+@pytest.fixture(scope="module")
+def tiers(late_port):
+    with world.directory() as at, running_bank() as bank:
+        (at / "puppet.py").write_text(_PUPPET + _ASYNC)
+        ports = {"site": bank.server_port, "late": late_port}
+        node = world.node(at, "ann", "".join(AGENT.format(tier=tier, **ports) for tier in (1, 2)))
+        with world.running(node):
+            yield [Tier(number, node, bank, None) for number in (1, 2)]
+
+
+@pytest.fixture
+def send(tiers, late_port):
+    """Send code to both tiers at once, so that their pauses overlap."""
+
+    def send(code):
+        late = f"'http://127.0.0.1:{late_port}'"
+        return [tier.send(START + tier.filled(code).replace("LATE", late)) for tier in tiers]
+
+    return send
+
+
+def failure(task):
+    with pytest.raises(NotCompleted) as failed:
+        task.result(wait_s=WAIT_S)
+    return failed.value
+
+
+def posts(tiers, name):
+    return [tier.site.paths.count(f"/a/{name}{tier.number}") for tier in tiers]
+
+
+def test_step_whose_connection_is_refused_waits_and_acts_once(tiers, send, late_port):
+    tasks = send("""
+    def book():
+        journal.open("boardTIER").append("note", "booked late")
+        return urllib.request.urlopen(LATE + "/a/lateTIER", data=b"").status
+    out = akshi.step(book)
+    """)
+
+    def failed_tasks():
+        records = tiers[0].node.must("audit", "tail", "-n", "100", "--json").objects
+        return {line["task_id"] for line in records if line["function"] == "step.end"}
+
+    wait_until(lambda: failed_tasks() >= {task.id for task in tasks}, "a failed try in each tier")
+    with running_bank(late_port) as bank:
+        assert list(map(out_of, tasks)) == [200, 200]
+    assert sorted(bank.paths) == ["/a/late1", "/a/late2"]
+    for tier in tiers:
+        assert tier.node.must("journal", "read", tier.own("board")).out.count("booked late") == 1
+
+
+def test_step_that_has_acted_is_not_repeated_and_only_it_is_said_to_have_run(tiers, send):
+    tasks = send("""
+    def pay():
+        http.fetch(SITE + "/a/actedTIER", method="POST")
+        http.fetch(LATE + "/a/mail", method="POST")
+    def book():
+        raise akshi.GiveUp(fault(http.fetch, LATE + "/a/book", method="POST"))
+    assert fault(akshi.step, pay) == "unavailable"
+    akshi.step(book)
+    """)
+    for task in tasks:
+        assert failure(task).task["why"].endswith("were not undone: pay")
+    assert posts(tiers, "acted") == [1, 1]
+
+
+def test_repeatable_step_survives_a_kill_during_its_post_and_leaves_no_doubt(tiers, send):
+    tasks = send("""
+    @akshi.repeatable(within=3_600)
+    def pay(key):
+        headers = {"Idempotency-Key": key}
+        return http.fetch(SITE + "/a/hangTIER", method="POST", headers=headers).status
+    raise akshi.Rejected(f"paid with {akshi.step(pay, task.id)}")
+    """)
+    wait_until(lambda: posts(tiers, "hang") == [1, 1], "both requests")
+    node = tiers[0].node
+    node.process.kill()
+    node.start(listen=node.address)
+    for task in tasks:
+        rejected = failure(tiers[0].client.task(task.id))
+        assert (type(rejected), rejected.task["why"]) == (Rejected, "paid with 200")
+    assert posts(tiers, "hang") == [2, 2]
+
+
+def test_doubtful_try_is_unknown_once_the_time_for_repeats_has_ended(tiers, send):
+    tasks = send("""
+    @akshi.repeatable(within=2.9)
+    def pay():
+        http.fetch(SITE + "/a/drop-firstTIER", method="POST")
+        raise ValueError("a later try fails in another way")
+    raise akshi.Rejected(fault(akshi.step, pay))
+    """)
+    for task in tasks:
+        unknown = failure(task)
+        assert type(unknown) is OutcomeUnknown
+        assert unknown.task["why"].startswith("unknown")
+
+
+def test_success_does_not_clear_the_doubt_of_another_step(tiers, send):
+    tasks = send("""
+    async def post(name):
+        await http.fetch_async(SITE + "/a/" + name, method="POST")
+    @akshi.repeatable(within=60)
+    async def pay():
+        await post("drop-ownTIER")
+    steps = akshi.step_async(pay), akshi.step_async(post, "drop-otherTIER")
+    await asyncio.gather(*steps, return_exceptions=True)
+    raise akshi.Rejected("no")
+    """)
+    assert [type(failure(task)) for task in tasks] == [OutcomeUnknown] * 2
+    assert posts(tiers, "drop-own") + posts(tiers, "drop-other") == [2, 2, 1, 1]
+
+
+@pytest.mark.parametrize("way", ["coroutines", "threads"])
+def test_failed_tries_leave_nothing_behind_when_steps_overlap(tiers, send, way):
+    tasks = send(f"""
+    from concurrent.futures import ThreadPoolExecutor
+    @akshi.repeatable(within=60)
+    def pay(name):
+        journal.append("{way}", name)
+        akshi.records("boardTIER").update("{way}" + name, {{"count": akshi.Add(1)}})
+        akshi.task.attach({{"text": "receipt " + name}})
+        urllib.request.urlopen(SITE + "/a/{way}TIER" + name, data=b"")
+    names = ["busy", "fine", "drop"]
+    if "{way}" == "threads":
+        list(ThreadPoolExecutor().map(lambda name: akshi.step(pay, name), names))
+    else:
+        await asyncio.gather(*(akshi.step_async(pay, name) for name in names))
+    entries = sorted(entry.text for entry in journal.read()[0] if entry.tag == "{way}")
+    out = entries, [akshi.records("boardTIER").get("{way}" + name).value["count"] for name in names]
+    """)
+    for task in tasks:
+        assert out_of(task) == [["busy", "drop", "fine"], [1, 1, 1]]
+        assert str(task.info()["result"]).count("receipt") == 3
+
+
+def test_refusal_is_not_repeated_even_if_a_library_hides_it(tiers, send):
+    tasks = send("""
+    @akshi.repeatable(within=3_600)
+    def pay():
+        http.fetch(SITE + "/a/refusedTIER", method="POST")
+        urllib.request.urlopen(SITE + "/forbidden", data=b"")
+    akshi.step(pay)
+    """)
+    assert [type(failure(task)) for task in tasks] == [NotCompleted] * 2
+    assert posts(tiers, "refused") == [1, 1]
+
+
+def test_tier_2_does_not_send_the_request_of_a_try_that_has_become_late(tiers):
+    code = """
+    @akshi.repeatable(within=4)
+    def pay():
+        if not kept:
+            kept.append("tried")
+            raise ValueError
+        time.sleep(3)
+        http.fetch(SITE + "/a/delayedTIER", method="POST")
+    akshi.step(pay)
+    """
+    task = tiers[1].send(START + tiers[1].filled(code))
+    assert "time for repeats" in failure(task).task["why"]
+    assert posts(tiers, "delayed") == [0, 0]
