@@ -186,8 +186,6 @@ class Host:
 
     def _elapse(self, key: object, length_ms: int) -> None:
         """Let the time of a wait pass that nothing will end early. Each timeout comes here."""
-        from akshi._activity import busy_at
-
         log = self._log
         is_in_step = self._steps.current is not None
         is_blocking = threading.get_ident() == self._task_thread
@@ -201,7 +199,7 @@ class Host:
             quiet_s = time.monotonic() - log.active_s
             if is_blocking:
                 return quiet_s > _REST_S
-            is_busy = self._steps.is_here and busy_at(self._task_thread) and quiet_s < _BUSY_S
+            is_busy = self._steps.is_busy(self._task_thread) and quiet_s < _BUSY_S
             return quiet_s > _REST_S and not is_busy and (is_in_step or not self._steps.open)
 
         self._clock.wait(key, length_ms, is_at_rest)

@@ -12,11 +12,12 @@ import threading
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any
 
 from akshi_testing._abi import Refusal
+from akshi_testing._loading import import_sdk
 
 Call = tuple[str, tuple[object, ...]]
 STEP = "akshi.step "
@@ -187,22 +188,29 @@ class StepLog:
     def installed(self, log: ReplayLog) -> Iterator[None]:
         """Make the SDK record its steps and their order here, as it does on a node in tier 2."""
         self.open.clear()
-        hooks: Any = importlib.import_module("akshi._host").runtime
-        task_state = hooks.state
-        raise_if_ended = hooks.raise_if_ended
-        self._task_state = vars(task_state())
-        self._task_state.pop("order", None)
-        self._task_state.update(timeouts=0, has_order=bool(self.order))
-        hooks.state = lambda: running[1] if (running := self._running.get()) else task_state()
-        hooks.as_step = self._as_step
-        hooks.raise_if_ended = log.raise_if_parked
-        try:
-            with importlib.import_module("akshi._activity").count_timeouts():
-                yield
-        finally:
-            hooks.state = task_state
-            hooks.as_step = None
-            hooks.raise_if_ended = raise_if_ended
+        # A project's own copy of the SDK may be older, and have no steps or no order.
+        hooks: Any = getattr(getattr(import_sdk(), "_host", None), "runtime", None)
+        with ExitStack() as stack:
+
+            def hook(name: str, value: object) -> None:
+                stack.callback(setattr, hooks, name, getattr(hooks, name))
+                setattr(hooks, name, value)
+
+            if hasattr(hooks, "as_step"):
+                state = hooks.state()
+                self._task_state = vars(state)
+                self._task_state.pop("order", None)
+                self._task_state.update(timeouts=0, has_order=bool(self.order))
+                hook("state", lambda: running[1] if (running := self._running.get()) else state)
+                hook("as_step", self._as_step)
+            if hasattr(hooks, "raise_if_ended"):
+                hook("raise_if_ended", log.raise_if_parked)
+                stack.enter_context(importlib.import_module("akshi._activity").count_timeouts())
+            yield
+
+    def is_busy(self, thread: int) -> bool:
+        """Return whether the agent's `thread` is known to be running, and not waiting."""
+        return self.is_here and bool(importlib.import_module("akshi._activity").busy_at(thread))
 
     @contextmanager
     def _as_step(self, number: int, state: object) -> Iterator[None]:
