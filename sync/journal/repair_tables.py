@@ -4,14 +4,6 @@ from typing import Final
 
 # `salvage_journals` copies these as far as their signatures verify.
 SIGNED_TABLES: Final = ("journal_entries", "journal_checkpoints", "journal_subtrees")
-# These are copied row by row. `salvage_journals` rebuilds the others, which describe stored logs.
-PLAIN_TABLES: Final = (
-    "journal_unsealed",
-    "journal_staged",
-    "journal_committed",
-    "journal_peers",
-    "journal_relayed",
-)
 # If one of these lost rows, whole logs may be lost without a trace.
 CATALOG_TABLES: Final = ("journal_names", "journal_logs")
 # These record which entries the consumers have handled, so they are in doubt once entries return.

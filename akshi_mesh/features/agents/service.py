@@ -354,6 +354,8 @@ class StoppedAgents:
         Raises:
             BadRequest: the agent still exists, or the name is invalid.
         """
+        from akshi_mesh.storage.catalog import purge_agent  # loaded late: few commands need it
+
         if name in self.specs or not NAME_PATTERN.fullmatch(name):
             raise BadRequest(
                 f"cannot purge agent data: {name[:80]!r} is not the name of a removed agent"
@@ -362,8 +364,8 @@ class StoppedAgents:
         assert self.files is not None
         assert self.conversations is not None
         found = self.files.purge(name)
-        self.local.records.purge(name)
-        log_store.LogStore(self.components.database).delete_agent(name)
+        with self.components.database.transaction(fsync=True):
+            purge_agent(self.components.database, name)
         label_store = LabelStore(self.components.database)
         label_store.keep_for_others(name, self.local.last_config().agents)
         label_store.purge(name)

@@ -24,7 +24,6 @@ from sync.errors import StorageUnavailable
 from sync.journal.tables.lookups import has_entries, has_journal
 from sync.storage.database import Database
 
-# The name does not start with `journal_`, because a repair must copy this table row by row.
 UNSHARED_JOURNALS: Final = (
     "CREATE TABLE IF NOT EXISTS unshared_journals (journal TEXT PRIMARY KEY) STRICT, WITHOUT ROWID"
 )

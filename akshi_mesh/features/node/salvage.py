@@ -22,6 +22,7 @@ import apsw
 from akshi_mesh.api.findings import lost, passed, warned
 from akshi_mesh.api.shapes import Finding
 from akshi_mesh.context.home_hooks import HomeHooks
+from akshi_mesh.storage.catalog import is_copied
 from identity.files import flush_path
 from identity.log_counter import counter_path
 from sync.errors import DatabaseDamaged
@@ -29,7 +30,6 @@ from sync.journal.check import UNREADABLE, JournalCheck, LogCheck, check_journal
 from sync.journal.repair_tables import (
     CATALOG_TABLES,
     OPTIONAL_TABLES,
-    PLAIN_TABLES,
     SIGNED_TABLES,
     is_optional_column,
 )
@@ -51,7 +51,6 @@ from sync.storage.raw_pages import RawPages
 GARBLED: Final = (*UNREADABLE, apsw.Error)  # disk failures are other `StoreError`s
 # The journal feature's own tables, which earlier releases did not have.
 _FEATURE_TABLES: Final = ("journal_removals", "journal_late", "journal_known_gaps")
-_PLAIN_TABLES: Final = (*PLAIN_TABLES, *_FEATURE_TABLES)
 _OPTIONAL_TABLES: Final = (*OPTIONAL_TABLES, *_FEATURE_TABLES, "journal_handed_over")
 
 
@@ -73,9 +72,7 @@ def salvage(
         tables = [table for table in _tables(fresh) if table not in SIGNED_TABLES]
         incomplete: set[str] = set()
         if journals is None:
-            tables = [
-                name for name in tables if name in _PLAIN_TABLES or not name.startswith("journal_")
-            ]
+            tables = [table for table in tables if is_copied(table)]
             if _has_schema(path):
                 incomplete, journals = _copy_rows(path, fresh, tables, network)
             else:

@@ -1,7 +1,4 @@
-"""Store what the tallies have shown, so that a node can report it while its peers are away.
-
-No name starts with `journal_`, because a repair must copy these tables row by row.
-"""
+"""Store what the tallies have shown, so that a node can report it while its peers are away."""
 # ruff: noqa: S608 - only constants are interpolated into SQL
 
 from collections.abc import Iterable, Mapping

@@ -13,7 +13,6 @@ from typing import Final
 
 from sync.sql import SqlConnection
 
-# These names do not start with `journal_`, because a repair must copy the tables row by row.
 DISCARDS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS discarded_entries (  -- on this node; `node` wrote them
         node BLOB NOT NULL, log BLOB NOT NULL, seq INTEGER NOT NULL, PRIMARY KEY (node, log, seq)

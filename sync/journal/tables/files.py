@@ -56,7 +56,6 @@ FILES_SCHEMA: Final = (
     # Entries that an older release stored, and that may have files.
     "CREATE TABLE IF NOT EXISTS journal_file_backlog"
     " (log BLOB, seq INTEGER, PRIMARY KEY (log, seq)) STRICT, WITHOUT ROWID",
-    # These three names do not start with `journal_`, because a repair must copy their rows.
     """CREATE TABLE IF NOT EXISTS file_uploads (
         id TEXT PRIMARY KEY, sponsor BLOB, journal TEXT NOT NULL, size_bytes INTEGER NOT NULL,
         sha256 TEXT NOT NULL, at_ms INTEGER NOT NULL,

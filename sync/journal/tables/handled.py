@@ -19,7 +19,6 @@ _ENQUEUE: Final = (
     " CROSS JOIN journal_logs l ON l.journal = n.id WHERE l.author <> c.author AND {}"
     " ON CONFLICT DO UPDATE SET time = excluded.time"
 )
-# These names do not start with `journal_`, because a repair must copy the tables row by row.
 CONSUMERS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS consumers (  -- see `Consumer`
         name TEXT PRIMARY KEY, journal TEXT NOT NULL, author BLOB NOT NULL, schedule TEXT NOT NULL,

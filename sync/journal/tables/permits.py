@@ -31,7 +31,6 @@ INFORMED_MAX: Final = 1_024  # permits per informant, which can make up keys and
 # An own device announces its journals within seconds. If it has none, it is forgotten after this
 # time, so that it cannot supply a thief's entries to a journal that is shared much later.
 REMEMBERED_MS: Final = DAY_MS
-# No name starts with `journal_`, because a repair must copy these tables row by row.
 PERMITS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS permits (
         peer BLOB NOT NULL, journal TEXT NOT NULL, node BLOB NOT NULL,

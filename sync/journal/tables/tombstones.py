@@ -63,7 +63,6 @@ ERASURES_SCHEMA: Final = (
         f" ON journal_tombstones BEGIN {body} END"
         for event, body in (("insert", _ADD), ("delete", _SUBTRACT), ("update", _SUBTRACT + _ADD))
     ),
-    # This name does not start with `journal_`, because a repair must copy the table row by row.
     """CREATE TABLE IF NOT EXISTS erasures (
         log BLOB NOT NULL, journal TEXT NOT NULL, seq INTEGER NOT NULL, eraser BLOB NOT NULL,
         source BLOB NOT NULL DEFAULT x'', source_seq INTEGER,  -- its place in an erasure log

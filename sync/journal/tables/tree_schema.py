@@ -1,7 +1,7 @@
 """The tables of `sync/journal/tree/`.
 
-They refer to logs by ID, and no name starts with `journal_`, because a repair must copy them row by
-row: nothing else records which link came first, or when an entry arrived.
+They refer to logs by ID, because a repair must copy them row by row: nothing else records which
+link came first, or when an entry arrived.
 """
 
 from typing import Final

@@ -1,7 +1,4 @@
-"""The tables about this node's own writes: idempotency keys, API clients and delivery.
-
-No name starts with `journal_`, because a repair must copy these tables row by row.
-"""
+"""The tables about this node's own writes: idempotency keys, API clients and delivery."""
 
 import json
 import re

@@ -132,11 +132,6 @@ class AgentRecords:
         """Return whether the database has a package or deployment record for `agent`."""
         return any(self._row(agent, kind) for kind in _OF_PACKAGES)
 
-    def purge(self, agent: str) -> None:
-        """Delete an agent's rows. The caller must already have deleted its package directory."""
-        with self._database.transaction(fsync=True):
-            self._database.execute("DELETE FROM agent_records WHERE agent = ?", (agent,))
-
     # --- changes of version -----------------------------------------------------------------------
 
     def begin(self, agent: str, change: VersionChange) -> None:
