@@ -539,6 +539,7 @@ def _workflows(database: Database) -> None:
     for table in ("tasks_sent", "tasks_received"):
         _add_columns(database, table, "stage TEXT NOT NULL DEFAULT ''")
         _add_columns(database, table, "extends_to_ms INTEGER NOT NULL DEFAULT 0")
+    _add_columns(database, "tasks_sent", "peers_hash BLOB")
     _add_columns(database, "tasks_received", "steps_note TEXT NOT NULL DEFAULT ''")
     if _columns(database, "task_calls"):  # a task that has begun keeps its numbering of calls
         database.execute(

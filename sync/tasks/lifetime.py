@@ -117,7 +117,7 @@ class Lifetimes:
         nodes would then seem to disagree about the request.
         """
         if task.outbox is None or not self.is_ignored_by(task.peer):
-            return task
+            return task._replace(body_hash=task.peers_hash) if task.peers_hash else task
         signed = self._store.outbox.get(task.peer, task.outbox)
         assert signed is not None, "an unfinished task is in the outbox"
         _, body = own_payload(signed.data)

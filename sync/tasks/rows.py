@@ -50,6 +50,7 @@ class SentTask(NamedTuple):
     pool: bytes | None = None  # the pool's key, for a pool task
     stage: str = ""  # see `stages.py`
     extends_to_ms: int = 0  # the expiry once the task has begun, or 0; see `lifetime.py`
+    peers_hash: bytes | None = None  # if it differs: the receiver also hashes history and labels
 
     @property
     def latest_expiry_ms(self) -> int:

@@ -61,7 +61,8 @@ SCHEMA = (
         is_owners INTEGER NOT NULL DEFAULT 0,
         has_auto_id INTEGER NOT NULL DEFAULT 0,
         stage TEXT NOT NULL DEFAULT '',
-        extends_to_ms INTEGER NOT NULL DEFAULT 0
+        extends_to_ms INTEGER NOT NULL DEFAULT 0,
+        peers_hash BLOB
     ) STRICT
     """,
     "CREATE INDEX IF NOT EXISTS tasks_sent_of_owner ON tasks_sent (is_owners) WHERE is_owners = 1",

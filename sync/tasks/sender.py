@@ -215,6 +215,7 @@ class TaskSender:
         extends_to_ms = min(order.extends_to_ms, now.wall_ms + self._limits.life_ms_max)
         if extends_to_ms <= until_ms or pool or self._lifetimes.is_ignored_by(order.peer):
             extends_to_ms = 0
+        peers_hash = task_body.hash(body)
         body, extends_to_ms = _with_mark_and_trace(order, task_body, body, extends_to_ms)
         self._require_capacity(order, len(body))
         effects: list[Effect] = []
@@ -250,6 +251,7 @@ class TaskSender:
             client=order.client,
             pool=pool,
             extends_to_ms=extends_to_ms,
+            peers_hash=None if peers_hash == body_hash else peers_hash,
         )
         self._add(order, task, body, now)
         if pool is not None:

@@ -317,3 +317,22 @@ def test_receipt_has_the_hash_of_a_peer_that_counts_the_mark_as_content(monkeypa
     bob.finish(task_id)
     pass_time(1, ann, bob)
     assert hashes == [bob.store.received.get(task_id).body_hash]
+
+
+@pytest.mark.parametrize(
+    "order",
+    [
+        {"traceparent": TRACE},
+        {"is_attended": True},
+        {"label": LabelBits(outside=True, private=False)},
+        {"client": "editor"},
+    ],
+)
+def test_both_nodes_receipts_have_the_same_hash_of_the_request(order):
+    ann, bob = pair()
+    hashes = []
+    ann.tasks._outbox.observer.result_received = lambda task, *_: hashes.append(task.body_hash)
+    task_id = begun(ann, bob, message_id="m", extends_to_ms=END_MS, **order)
+    bob.finish(task_id)
+    pass_time(1, ann, bob)
+    assert hashes == [bob.store.received.get(task_id).body_hash]
