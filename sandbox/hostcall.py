@@ -45,10 +45,15 @@ LONG_FRAME_BYTES_MAX: Final = FRAME_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_
 WHY_BYTES_MAX: Final = 2_000  # a reason must fit a log line
 
 _LENGTH = struct.Struct("<I")
-_RUN = struct.Struct("<QIHHHIBB")
+_RUN = struct.Struct("<QIHHHIBBB")
 _CALL = struct.Struct("<IB")
 _ANSWER = struct.Struct("<IB")
 _DONE = struct.Struct("<BQ")
+_ENDINGS: Final = ((False, False), (True, False), (False, True))  # `ok` and `is_bug`, by first byte
+# A WebAssembly worker counts the calls of these functions apart, from UNNUMBERED on. They are not
+# stored, so the code that resumes a task may log more or less than the code that began it.
+UNNUMBERED_FUNCTIONS: Final = ("task.log", "task.progress")
+UNNUMBERED: Final = 1 << 31
 _CODES: Final = tuple(FaultCode)
 STEPS_NOTED_MAX: Final = 1_000  # per attempt; a loop of steps must not use up the audit rate limit
 # A failure names the steps to the sender, so a name must not be able to hold a sentence.
@@ -189,6 +194,7 @@ class Run:
     limits: AttemptLimits
     task: str
     allows_large_uploads: bool = True  # see `TaskRun`
+    numbers_logs: bool = False  # likewise
 
 
 Argument = str | int | bytes
@@ -289,6 +295,7 @@ class GuestReturned:
     ok: bool
     text: str
     fuel_used: int
+    is_bug: bool = field(default=False, compare=False)  # the agent did not choose the error
 
 
 @dataclass(frozen=True, slots=True)
@@ -332,7 +339,7 @@ def encode(frame: Frame) -> bytes:
         case Ready(jailed, early_call):
             kind = FrameKind.READY
             body = bytes([jailed]) + _cut(early_call)
-        case Run(limits, task, allows_large_uploads):
+        case Run(limits, task, allows_large_uploads, numbers_logs):
             fixed = _RUN.pack(
                 limits.fuel,
                 limits.memory_bytes,
@@ -342,6 +349,7 @@ def encode(frame: Frame) -> bytes:
                 limits.table_elements,
                 limits.renews_fuel,
                 allows_large_uploads,
+                numbers_logs,
             )
             kind = FrameKind.RUN
             body = fixed + task.encode()
@@ -354,9 +362,9 @@ def encode(frame: Frame) -> bytes:
         case Answer(number, str() as text):
             kind = FrameKind.ANSWER
             body = _ANSWER.pack(number, 0) + text.encode()
-        case GuestReturned(ok, text, fuel_used):
+        case GuestReturned(ok, text, fuel_used, is_bug):
             kind = FrameKind.DONE
-            body = _DONE.pack(ok, fuel_used) + text.encode()
+            body = _DONE.pack(_ENDINGS.index((ok, is_bug and not ok)), fuel_used) + text.encode()
         case Faulted(fault_kind, why):
             kind = FrameKind.FAULT
             body = bytes([_FAULT_KINDS.index(fault_kind)]) + _cut(why)
@@ -415,9 +423,9 @@ def decode(payload: bytes | memoryview) -> Frame:
                 frame: Frame = Ready(_flag(body), _text(body[1:], bytes_max=WHY_BYTES_MAX))
             case FrameKind.RUN:
                 fuel, memory, memories, instances, tables, elements, *_ = _RUN.unpack_from(body)
-                renews = _flag(body[_RUN.size - 2 :])
+                renews, *flags = (_flag(body[at:]) for at in range(_RUN.size - 3, _RUN.size))
                 limits = AttemptLimits(fuel, memory, memories, instances, tables, elements, renews)
-                frame = Run(limits, _text(body[_RUN.size :]), _flag(body[_RUN.size - 1 :]))
+                frame = Run(limits, _text(body[_RUN.size :]), *flags)
             case FrameKind.CALL:
                 frame = _decode_call(body)
             case FrameKind.ANSWER:
@@ -426,8 +434,9 @@ def decode(payload: bytes | memoryview) -> Frame:
                 text = _text(body[_ANSWER.size :], bytes_max=bytes_max)
                 frame = Answer(number, Fault(_CODES[code - 1], text) if code else text)
             case FrameKind.DONE:
-                _, fuel_used = _DONE.unpack_from(body)
-                frame = GuestReturned(_flag(body), _text(body[_DONE.size :]), fuel_used)
+                ending, fuel_used = _DONE.unpack_from(body)
+                ok, is_bug = _ENDINGS[ending]
+                frame = GuestReturned(ok, _text(body[_DONE.size :]), fuel_used, is_bug)
             case FrameKind.FAULT:
                 frame = Faulted(_FAULT_KINDS[body[0]], _text(body[1:], bytes_max=WHY_BYTES_MAX))
             case FrameKind.CHUNK:

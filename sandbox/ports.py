@@ -84,6 +84,8 @@ class TaskRun:
         principal: Who the task is for (see `principal_of`). Empty means the sender.
         allows_large_uploads: False for a task started before release 0.5, whose replay depends on
             HTTP request bodies over 512 KiB being refused.
+        numbers_logs: True for a task that began before release 0.13, whose logs and progress have
+            numbers in its replay log in tier 1.
         is_attended: The owner sent the message from a chat that shows confirmations, on this node
             or an unrestricted full device.
         lock_ms: How long an attempt may hold the agent's database lock, or None for no limit.
@@ -99,6 +101,7 @@ class TaskRun:
     scope: Scope | None = None
     principal: str = ""
     allows_large_uploads: bool = True
+    numbers_logs: bool = field(default=False, kw_only=True)
     is_attended: bool = False
     lock_ms: int | None = None
 
@@ -113,11 +116,18 @@ class AttemptCompleted:
 
 @dataclass(frozen=True, slots=True)
 class AttemptFailed:
-    """The attempt failed. docs/spec/agent-abi.md lists the codes."""
+    """The attempt failed. docs/spec/agent-abi.md lists the codes.
+
+    Attributes:
+        is_bug: The agent has reported an error that it did not choose.
+        pauses: The task stays open until its owner resumes it.
+    """
 
     code: str
     why: str
     trace: bytes | None = field(default=None, compare=False, repr=False)
+    is_bug: bool = field(default=False, compare=False)
+    pauses: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,6 +238,34 @@ class CallMemory(Protocol):
 
         If the node crashes repeatedly during a task, the task is paused for the operator.
         """
+
+
+class PausePort(Protocol):
+    """Stores what decides whether an error pauses a task. The methods raise PortRefused.
+
+    Each one that writes joins the open transaction, if there is one.
+    """
+
+    def qualify(self, task_id: bytes) -> None:
+        """Let an error pause the task from now on, because it asks for a decision or an event."""
+
+    def note_wait(self, task_id: bytes, *, began_ms: int, ended_ms: int) -> None:
+        """Add to the time that the task has waited, which qualifies it too."""
+
+    def may_pause(self, task_id: bytes) -> bool:
+        """Return whether the task is qualified, is not a consumer's, and has no unknown outcome."""
+
+    def has_error(self, task_id: bytes) -> bool:
+        """Return whether an error has paused the task, and no code has got past its log since."""
+
+    def last_call(self, task_id: bytes) -> int:
+        """Return the number of the task's last stored call, or -1."""
+
+    async def forget_after(self, task_id: bytes, number: int) -> None:
+        """Forget the calls after `number`, with their staged journal entries."""
+
+    def adopt_current_code(self, task_id: bytes) -> None:
+        """Delete the task's error, and release it from the code that it began with."""
 
 
 class ParkingPort(Protocol):
@@ -509,6 +547,7 @@ class Ports:
     workspaces: WorkspacePort | None = None
     steps: StepPort | None = None
     confirmations: ConfirmationPort | None = field(default=None, kw_only=True)
+    pauses: PausePort | None = field(default=None, kw_only=True)
     offers: OfferUsePort | None = field(default=None, kw_only=True)
     # Only the assistant uses the next six, and `sandbox/assistant/ports.py` has their types.
     assistant: object = field(default=None, kw_only=True)

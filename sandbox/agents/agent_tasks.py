@@ -17,6 +17,7 @@ journal. A task keeps it until its outcome is committed, so that the next task s
 import contextlib
 import math
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from enum import Enum, auto
 from functools import partial
 from typing import cast
@@ -30,6 +31,7 @@ from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.draft import DRAFT_GONE, DraftSlot
 from sandbox.agents.pauses import Pauses
+from sandbox.agents.pausing import may_ever_pause
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.short_tasks import BATCH_TASKS_MIN, ResultBatches, RunTimes
 from sandbox.agents.worker_lease import Slots, WorkerLease, rights_of, slots_of
@@ -146,6 +148,8 @@ class AgentTasks:
             outcome = await self._attempts(task, is_begun=is_begun)
             if isinstance(outcome, AttemptCompleted):
                 await self._delay_result(task.id, began_s)
+            elif isinstance(outcome, AttemptFailed) and outcome.code == "worker-fault":
+                outcome = replace(outcome, pauses=self._pauses_after_crash(task))
         except AgentUnavailable:
             outcome = self._not_run()
         finally:
@@ -162,6 +166,17 @@ class AgentTasks:
         if self.spec.url and isinstance(outcome, AttemptFailed):
             self._note_abandoned(task, outcome)
         return outcome
+
+    def _never_pauses(self, task: TaskRun) -> bool:
+        is_draft = self.draft.is_requested_by(task)
+        return is_draft or self._turn.holds(task.id) or not may_ever_pause(self.spec, task)
+
+    def _pauses_after_crash(self, task: TaskRun) -> bool:
+        """Return whether to pause a task whose workers keep crashing, or running out of memory."""
+        port = self._ports.pauses
+        with contextlib.suppress(PortRefused):
+            return port is not None and not self._never_pauses(task) and port.may_pause(task.id)
+        return False
 
     def _note_abandoned(self, task: TaskRun, failure: AttemptFailed) -> None:
         """Put a `url` agent's task in doubt if it failed here, while its server may complete it."""
@@ -341,6 +356,9 @@ class AgentTasks:
                 with self._agent_context.host_context.deadlines.watch(session):
                     await session.attempt.prepare()
                     outcome = await self._outcome(session, lease, directory)
+                if isinstance(outcome, AttemptCompleted | AttemptFailed):
+                    is_exempt = session.attempt.has_staged_sql or self._never_pauses(task)
+                    outcome = await session.attempt.pausing.judged(outcome, is_exempt=is_exempt)
             except PortRefused as refused:  # a write failed; the caller retries
                 return AttemptFailed(refused.fault.code.value, refused.fault.why)
             finally:
@@ -534,11 +552,11 @@ class AgentTasks:
             await self._pauses.changed.watch().wait()
 
     def _close(self, session: WorkerSession[Attempt], outcome: Outcome, task: TaskRun) -> None:
-        # An interrupted or parked task gets another attempt, which still needs its approval
-        # request.
-        if session.attempt.approval_requests.has_asked and not isinstance(
-            outcome, AttemptInterrupted | AttemptParked
-        ):
+        # An interrupted, parked or paused task gets another attempt, which still needs its
+        # approval request.
+        is_paused = isinstance(outcome, AttemptFailed) and outcome.pauses
+        goes_on = is_paused or isinstance(outcome, AttemptInterrupted | AttemptParked)
+        if session.attempt.approval_requests.has_asked and not goes_on:
             self._audit.withdraw(task)
         if session.kill_reason in (KillReason.TIMEOUT, KillReason.CANCELLED):
             self._audit.killed(session.kill_reason, task)
@@ -577,7 +595,7 @@ def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
         case AttemptCompleted(parts):
             return AttemptCompleted(parts, attempt.trace(("ok", parts)))
         case AttemptFailed(code, why):
-            return AttemptFailed(code, why, attempt.trace((code, why)))
+            return replace(outcome, trace=attempt.trace((code, why)))
         case _:
             return outcome
 

@@ -21,7 +21,7 @@ from sandbox.agents.job_mark import ACTED, may_act
 from sandbox.capabilities.result_order import SAVED, ReadOrder
 from sandbox.errors import Fault, FaultCode, PortRefused, SandboxError
 from sandbox.gate import AGAIN, BEGUN, Kept, Request, keep_fault, read_kept, whole
-from sandbox.hostcall import STARTED_MAX, Answer
+from sandbox.hostcall import STARTED_MAX, UNNUMBERED, Answer
 from sandbox.ports import CallMemory, RememberedAnswer
 from sandbox.runtimes.base import UNMATCHED_HASH
 
@@ -56,6 +56,10 @@ class WaitMark:
     def decode(cls, data: bytes) -> Self:
         began_ms, _, rules = data[1:].decode().partition(" ")
         return cls(int(began_ms), rules)
+
+    @classmethod
+    def stored_in(cls, answer: bytes) -> Self | None:
+        return cls.decode(answer) if answer[:1] == _MARK else None
 
 
 class AnswerMemory:
@@ -224,6 +228,10 @@ class AnswerMemory:
 
     def remember(self, request: Request, answer: bytes) -> None:
         """Buffer a host call's result for replay, and write the buffer if a transaction is open."""
+        if request.number >= UNNUMBERED:  # it is not stored, but its text may depend on the others
+            if self._transaction is not None:
+                self._write_unstored()
+            return
         if not self.is_replayed and answer[:1] != b"f" and may_act(request):
             self._mark_act()
         if self._transaction is None and self.is_closed:

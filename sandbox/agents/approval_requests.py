@@ -76,7 +76,8 @@ class ApprovalRequests:
             # The request belongs to this call's number, which no other call may get after a crash.
             await self._context.store_earlier_answers()
             with self._context.storing([call]):
-                pass
+                if is_decision and self._context.ports.pauses is not None:
+                    self._context.ports.pauses.qualify(self._task.id)
         approvals = self._context.ports.approvals
         keys = (question.subject.nonce,)
         waiting = WaitTerms(

@@ -27,6 +27,7 @@ from sandbox.agents.approval_requests import ApprovalRequests
 from sandbox.agents.frames import take_batch
 from sandbox.agents.lasting_calls import MISMATCH
 from sandbox.agents.open_call import OpenHostCall
+from sandbox.agents.pausing import Pausing
 from sandbox.agents.repeats import RepeatGuard, abridged
 from sandbox.agents.step_audit import StepAudit
 from sandbox.agents.task_context import MS_PER_MIB, TaskContext, canonical
@@ -79,9 +80,10 @@ from sandbox.gate import (
     is_hashed,
     read_kept,
     read_request,
+    whole,
 )
+from sandbox.hostcall import UNNUMBERED, UNNUMBERED_FUNCTIONS, Call, StepNote, is_long
 from sandbox.hostcall import Answer as AnswerFrame
-from sandbox.hostcall import Call, StepNote, is_long
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sandbox.pacing.spans import SpanKind
@@ -120,6 +122,7 @@ class Attempt:
         self._answered_chars = 0
         self._priced: set[int] = set()  # calls that may hold a budget reservation
         self._next = 0
+        self._next_unnumbered = UNNUMBERED
         self._ports = agent_context.host_context.ports
         self._answers = self.context.answers
         self._step_audit = StepAudit(self.context)
@@ -134,6 +137,7 @@ class Attempt:
         self._report = None if consumers is None else consumers.report_of(task.id)
         self.repeats = RepeatGuard(self.context, is_consumers=self._report is not None)
         self.approval_requests = ApprovalRequests(self.context, self._report)
+        self.pausing = Pausing(self.context)
 
     @property
     def deadline_s(self) -> float:
@@ -171,18 +175,28 @@ class Attempt:
         """Forget the earlier calls that this attempt need not repeat. Raises PortRefused."""
         if self.context.agent.uses_runner and self.context.is_native:
             await self._answers.rewind()
+        self.pausing.prepare()
 
     def accept(self, call: Call) -> None:
         """Register `call` in arrival order. Raises ProtocolBroken if it is out of sequence."""
+        is_aside = call.function in UNNUMBERED_FUNCTIONS and not call.is_started
+        if is_aside and call.number == self._next_unnumbered:
+            self._next_unnumbered += 1
         # The node itself numbers a native agent's calls, to match earlier attempts.
-        if call.number != self._next and not self.context.is_native:
+        elif call.number == self._next or self.context.is_native:
+            self._next += 1
+            self.context.tail.begin_call(call.number)
+        else:
             raise ProtocolBroken("worker", why=f"expected call {self._next}, got {call.number}")
-        self._next += 1
         self._unanswered.add(call.number)
 
     async def note_step(self, note: StepNote) -> None:
         with self.agent_context.share:
             self._step_audit.note(note, next_call=self._next)
+        if note.event == "began":
+            self.context.tail.begin_step(note.number, note.name, first=self._next)
+        else:
+            self.context.tail.end_step(note.number, has_failed=note.event != "returned")
         await self.agent_context.share.settle()
 
     def taken(self, number: int) -> None:
@@ -232,7 +246,8 @@ class Attempt:
             await self.context.store_earlier_answers()
         if self.check_data and (revoked := self.check_data()):
             return revoked
-        if call.number >= CALLS_PER_TASK_MAX or self._answers.size_bytes > KEPT_BYTES_MAX:
+        count = call.number % UNNUMBERED  # logs and progress have a limit of their own
+        if count >= CALLS_PER_TASK_MAX or self._answers.size_bytes > KEPT_BYTES_MAX:
             # Refuse the call even if the audit log is unavailable.
             with contextlib.suppress(AuditUnavailable):
                 self._record(AuditEvent.REFUSED, request, _CALL_LIMIT)
@@ -261,6 +276,7 @@ class Attempt:
         self._report_answer(request, answer, is_replayed=opened.is_replayed)
         self.context.note_answer(call, answer)
         self.context.steps.note_answer(request, answer)
+        self.pausing.note_answer(opened, answer)
         self._trace(request, answer)
         if request.function.capability is not None and not opened.is_replayed:
             self._ports.log.guest_called(
@@ -401,7 +417,7 @@ class Attempt:
         return data if len(data) <= TRACE_BYTES_MAX else None
 
     def _trace(self, request: Request, answer: Answer) -> None:
-        if self._answered_calls is None:
+        if self._answered_calls is None or request.number >= UNNUMBERED:
             return
         answered = AnsweredCall.of(request.function.name, request.hash, answer)
         self._answered_calls[request.number] = answered
@@ -643,7 +659,10 @@ class Attempt:
 
     def _recall(self, number: int) -> RememberedAnswer | None:
         call = self.context.calls[number]
+        if number >= UNNUMBERED:
+            return self._recall_unnumbered(call)
         found = self._answers.recall(call.request, is_started=call.is_started)
+        self.pausing.note_recalled(call.request, found)
         if isinstance(found, WaitMark):
             call.continue_from(found)
             self.approval_requests.has_asked |= self._ports.approvals is not None
@@ -654,6 +673,18 @@ class Attempt:
         if found is not None and found.answer == BEGUN:
             self._priced.add(number)  # an earlier attempt may have reserved something
         return found
+
+    def _recall_unnumbered(self, call: OpenHostCall) -> RememberedAnswer | None:
+        """Skip a log line or a progress report that an earlier attempt has got past.
+
+        The lines of a resumed task are all written, because its code may have new ones.
+        """
+        request = call.request
+        is_wanted = self.pausing.is_resumed and request.function.effect is Effect.NONE
+        if is_wanted or isinstance(request.call, Unreadable):  # a replay needs the same refusal
+            return None
+        call.is_replayed = self._answers.is_replaying(self._next)
+        return RememberedAnswer(request.hash, whole("")) if call.is_replayed else None
 
     def _record(
         self,
@@ -668,7 +699,7 @@ class Attempt:
             self.task.agent,
             self.task.originator,
             self.task.id,
-            request.number,
+            request.number if request.number < UNNUMBERED else -1,
             request.function.name,
             fault.code.value if fault else "",
             fault.why if fault else request.call.target,

@@ -166,7 +166,8 @@ def _ended_early(
     """
     context = session.attempt.context
     is_own = isinstance(outcome, AttemptCompleted) or _has_ended_itself(session)
-    if context.is_cancelled or not is_own:
+    # A resumed task only pauses again, and its owner needs the real error.
+    if context.is_cancelled or not is_own or session.attempt.pausing.is_trying:
         return None
     is_rejection = isinstance(outcome, AttemptFailed) and outcome.code == REJECTED_CODE
     if not (context.steps.has_skipped or (is_rejection and context.answers.has_unrepeated())):

@@ -15,7 +15,7 @@ from itertools import islice
 from typing import Final
 
 from sandbox.errors import Fault, Nondeterministic, PortRefused
-from sandbox.hostcall import Answer, Call, Frame
+from sandbox.hostcall import UNNUMBERED, Answer, Call, Frame
 from sandbox.runtimes.base import Worker
 
 FRAMES_BYTES_MAX: Final = 4 << 20  # per task; above this, it keeps its process until it is parked
@@ -70,7 +70,7 @@ class FrameLog:
             # Do not send ahead: a stored `task.next` result could name one of these calls.
             if self._unanswered:
                 self._unanswered.discard(frame.number)
-            else:
+            elif frame.number < UNNUMBERED:
                 self._ahead |= await _send_all(worker, self._stored_from(frame.number + 1))
         await worker.send(frame)
 

@@ -14,7 +14,7 @@ from sandbox.agents.trace import Trace
 from sandbox.agents.worker_session import WorkerBroken, WorkerSession
 from sandbox.errors import AgentFault
 from sandbox.gate import Answer, read_request
-from sandbox.hostcall import AttemptLimits, Call, StepNote
+from sandbox.hostcall import UNNUMBERED, UNNUMBERED_FUNCTIONS, AttemptLimits, Call, StepNote
 from sandbox.ports import AttemptCompleted, AttemptFailed, Outcome, TaskRun
 from sandbox.runtimes.base import Worker
 
@@ -44,6 +44,7 @@ class Rerun:
             message_json=trace.message_json,
             expires_ms=0,
             principal=trace.principal,
+            numbers_logs=any(call.function in UNNUMBERED_FUNCTIONS for call in trace.calls),
         )
         self.is_cancelled = False
         self.deadline_s = math.inf  # `timer` enforces the time limit
@@ -58,6 +59,8 @@ class Rerun:
             AgentFault: The call does not match the trace.
         """
         await trio.lowlevel.checkpoint()
+        if call.number >= UNNUMBERED:
+            return ""
         if call.number >= len(self._trace.calls):
             raise AgentFault(
                 f"call {call.number} is {call.function}, but the trace has no more calls"

@@ -7,17 +7,14 @@ new call would renumber the calls of the tasks that are waiting during an upgrad
 
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
 
 import trio
 
 from sandbox.agents.task_context import TaskContext
 from sandbox.audit import AuditEvent, AuditRecord
-from sandbox.capabilities.durable_steps import BeginStep, EndStep
+from sandbox.capabilities.durable_steps import RAISED, BeginStep, EndStep
 from sandbox.errors import AuditUnavailable, PortRefused, ProtocolBroken
 from sandbox.hostcall import STEPS_NOTED_MAX, StepNote
-
-_RAISED: Final = '{"text":'  # how the SDK begins the outcome of a step that has raised
 
 
 class StepAudit:
@@ -52,7 +49,7 @@ class StepAudit:
 
     def described(self, record: AuditRecord, call: EndStep) -> AuditRecord:
         """Add the step's name and ending to the gate's `record` of its end in tier 2."""
-        ending = "raised" if call.outcome.startswith(_RAISED) else "returned"
+        ending = "raised" if call.outcome.startswith(RAISED) else "returned"
         facts = (("step", str(call.step)), ("ended", ending))
         return replace(record, detail=self._names.pop(call.step, ""), facts=facts)
 

@@ -21,6 +21,7 @@ from sandbox.agents.answers import AnswerMemory, WaitMark
 from sandbox.agents.job_mark import RESUMES_MAX, resumes_in
 from sandbox.agents.labelling import LabelTracker
 from sandbox.agents.open_call import OpenHostCall
+from sandbox.agents.replay_tail import ReplayTail
 from sandbox.agents.task_steps import TaskSteps
 from sandbox.capabilities.base import CLIENT_LEFT, NeedApproval, NodeState, Rules
 from sandbox.capabilities.decisions import Decide
@@ -89,6 +90,7 @@ class TaskContext:
         self.agent_context = agent_context
         self.answers = AnswerMemory(self.ports.memory, task.id)
         self.steps = TaskSteps(self)
+        self.tail = ReplayTail()
         self.calls: dict[int, OpenHostCall] = {}
         self.ended: list[int] = []
         self.given_up = defaultdict[int, trio.Event](trio.Event)

@@ -25,6 +25,7 @@ import trio
 
 from sandbox.agents.step_tries import TOO_LATE, StepTries, StepTry
 from sandbox.capabilities.base import TryEnding, TryTerms
+from sandbox.capabilities.durable_steps import RAISED
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.gate import Answer, Request
 from sandbox.runtimes.base import STEP_HASH_PREFIX
@@ -141,6 +142,7 @@ class TaskSteps:
         self._begun.add(number)
         stored = json.loads(answer)
         this_try = self.tries.begin(number, terms, stored)
+        context.tail.begin_step(number, name, first=number)
         if "outcome" not in stored:
             cuts = self.postgres.cuts if self.postgres else 0
             self._open[number] = _OpenStep(
@@ -148,6 +150,8 @@ class TaskSteps:
             )
             return
         # The step's calls are not replayed, so restore what they would have told the attempt.
+        if not context.tail.end_step(number, has_failed=stored.get("may_run_again", False)):
+            context.tail.keep(stored.get("last_call") or max(context.answers.earlier_calls()))
         if not stored.get("never_connected"):
             self.note_ran(name)
         context.sent.update(stored["subtasks"])
@@ -215,8 +219,14 @@ class TaskSteps:
     ) -> None:
         context = self._context
         step = self._step(number)
+        has_failed = outcome.startswith(RAISED) and not step.this_try.has_sent_sql
+        may_run_again = context.tail.end_step(number, has_failed=has_failed)  # after a pause
+        if not may_run_again:
+            context.tail.keep(context.tail.last)
         stored = {
             "outcome": outcome,
+            "may_run_again": may_run_again,
+            "last_call": context.tail.last,
             **verdict,
             "subtasks": dict(islice(context.sent.items(), step.subtasks_before, None)),
             "questions": context.seen_questions,

@@ -213,7 +213,7 @@ class WorkerSession[AnswererT: CallAnswerer]:
         context = self.attempt.agent_context
         is_from_owner = task.sender == context.host_context.me and not task.chain
         text = task_json(task, by_owner=is_from_owner and bool(context.spec.builtin))
-        await self.worker.send(Run(limits, text, task.allows_large_uploads))
+        await self.worker.send(Run(limits, text, task.allows_large_uploads, task.numbers_logs))
         frame = await self._receive()
         if not isinstance(frame, Call):  # a task without calls needs no nursery
             return self._outcome_of(frame)
@@ -277,7 +277,7 @@ class WorkerSession[AnswererT: CallAnswerer]:
                 if self.attempt.is_cancelled:
                     return AttemptCancelled()
                 code, why = read_guest_error(text)
-                return AttemptFailed(code, why[:WHY_CHARS_MAX])
+                return AttemptFailed(code, why[:WHY_CHARS_MAX], is_bug=last.is_bug)
             case Faulted(FaultKind.WORKER | FaultKind.REFUSED, why):
                 self.worker.kill()
                 return WorkerBroken(why)

@@ -21,6 +21,7 @@ from sandbox.errors import ActFailed, FaultCode, MalformedInput
 
 BEGIN_URL: Final = b"http://task.akshi.internal/begin-step"
 END_URL: Final = b"http://task.akshi.internal/end-step"
+RAISED: Final = '{"text":'  # how the SDK begins the outcome of a step that has raised
 FORGET_URL: Final = b"http://task.akshi.internal/forget-tries"
 # A failure names the steps to the sender, so a name must not be able to hold a sentence.
 _KEY: Final = re.compile(r"(\w{1,64}) ([0-9a-f]{64} [0-9]{1,9})(?: ([0-9]{1,9}) ([0-9]{1,10}))?")

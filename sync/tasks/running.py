@@ -6,6 +6,7 @@ the operator resumes it.
 
     running ─┬─ the task finishes ────────────────────────▶ its log is deleted
              ├─ the task is parked ───────────────────────▶ runs again when woken
+             ├─ an error pauses it (`pauses.py`) ─────────▶ held
              ├─ the node exits on a signal ───────────────▶ runs again
              ├─ the owner runs `akshi-node stop` ─────────▶ held
              └─ the node crashes: once ───────────────────▶ runs again
@@ -450,6 +451,10 @@ class RunningTasks:
         sql = "SELECT coalesce(max(number), -1) FROM task_calls WHERE task_id = ?"
         return int(self._db.value(sql, (task_id,)))
 
+    def set_last_lasting(self, task_id: bytes, number: int) -> None:
+        """Make `rewind` delete the calls after `number`, even those that were stored as lasting."""
+        self._db.execute("REPLACE INTO task_lasting_calls VALUES (?, ?)", (task_id, number))
+
     def rewind(self, task_id: bytes) -> bool:
         """Delete the newest batch of calls after the last lasting one. Return False if none."""
         self._db.execute(
@@ -528,6 +533,20 @@ class RunningTasks:
             _HAS_ACTED if is_given_up and not is_asking else AT_SERVER,
         )
         return bool(self._db.value(sql, (task_id, has_diverged, *harmless)))
+
+    def has_unknown_call(self, task_id: bytes) -> bool:
+        """Return whether a request, a statement or an ended subtask has no known outcome.
+
+        Unlike `is_in_doubt`, this ignores the doubts that another attempt can still settle.
+        """
+        sql = (
+            "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ?1 AND number >= -1"
+            " AND number NOT IN (SELECT origin_call FROM tasks_sent WHERE origin_task = ?1)"
+            " UNION ALL SELECT 1 FROM tasks_sent WHERE origin_task = ?1 AND"
+            " (result ->> '$.metadata.inDoubt'"
+            " OR result ->> '$.metadata.code' IN ('unknown', 'interrupted')) LIMIT 1"
+        )
+        return bool(self._db.value(sql, (task_id,)))
 
     def _stored_bytes(self, task_id: bytes) -> int:
         total: int | None = self._db.value(

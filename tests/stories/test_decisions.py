@@ -128,7 +128,7 @@ def test_packaged_agent_may_ask_once_its_owner_agrees(supplier):
 
 
 @needs_jail
-def test_replay_with_another_summary_fails_and_asks_nobody(supplier):
+def test_replay_with_another_summary_pauses_and_asks_nobody(supplier):
     path = supplier.home.parent / "stamped" / "stamped.py"
     path.parent.mkdir()
     path.write_text("import time\n" + ORDERS.replace("(task.text,", "(str(time.time_ns()),"))
@@ -137,8 +137,8 @@ def test_replay_with_another_summary_fails_and_asks_nobody(supplier):
     (asked,) = pending(supplier, 1)
     supplier.process.kill()
     supplier.start()
-    supplier.type("approvals", "approve", asked["id"])  # the replay may have ended it already
-    with pytest.raises(NotCompleted) as failed:
-        supplier.process.client.task(task_id).result(wait_s=WAIT_S)
-    assert failed.value.task["result"]["metadata"]["code"] == "nondeterministic"
+    supplier.must("approvals", "approve", asked["id"])
+    task = supplier.process.client.task(task_id)
+    wait_until(lambda: task.info()["is_held"], "the pause")
+    assert "cannot replay the task" in task.info()["error"]
     assert len(supplier.process.client.call(approvals.list_, state="all", agent="stamped")) == 1

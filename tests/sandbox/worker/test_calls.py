@@ -7,7 +7,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sandbox.errors import Fault, FaultCode, ProtocolBroken
-from sandbox.hostcall import STARTED_MAX, Answer, Call, decode, encode
+from sandbox.hostcall import (
+    STARTED_MAX,
+    UNNUMBERED,
+    Answer,
+    AttemptLimits,
+    Call,
+    Run,
+    decode,
+    encode,
+)
 from sandbox.worker.calls import GuestCalls
 from sandbox.worker.channel import Channel
 
@@ -74,3 +83,15 @@ def test_any_arguments_give_a_frame_or_a_fault(listed):
 def test_node_rejects_async_start_of_unsupported_function():
     with pytest.raises(ProtocolBroken, match="cannot be started"):
         decode(encode(Call(0, "task.now", (), is_started=True))[4:])
+
+
+@pytest.mark.parametrize(
+    ("numbers_logs", "expected"), [(False, [UNNUMBERED, UNNUMBERED + 1, 0]), (True, [0, 1, 2])]
+)
+def test_logs_and_progress_take_a_number_only_in_a_task_that_began_so(numbers_logs, expected):
+    node = Node(*(Answer(number, "") for number in reversed(expected)))  # as a replay sends them
+    calls = GuestCalls.of(node, Run(AttemptLimits(1), "", numbers_logs=numbers_logs))
+    calls.answer("task.log", ("info", "line"))
+    calls.answer("task.progress", ("half",))
+    calls.answer("task.now", ())
+    assert [call.number for call in node.sent] == expected

@@ -4,10 +4,12 @@ from contextlib import closing
 
 import pytest
 
+from sync.storage import migrations
 from sync.storage.database import MEMORY, Database
 from sync.tasks.messages import Failed
 from sync.tasks.pauses import WAITED_MS, PauseError, TaskPauses
 from sync.tasks.schema import SCHEMA
+from tests.sync.task_nodes import deliver, linked, pair
 
 ONE = b"1" * 32
 BUG = PauseError("KeyError: 'iban', with its source", Failed("guest-error", "KeyError: 'iban'"))
@@ -56,3 +58,16 @@ def test_rollback_restores_a_forgotten_error(database):
     with pytest.raises(OSError):  # noqa: PT011
         forget_and_fail()
     assert pauses.error(ONE) == BUG
+
+
+def test_upgrade_keeps_the_numbering_of_the_tasks_that_have_made_a_call():
+    ann, bob = pair()
+    linked(ann, bob)
+    begun, queued = (ann.submit(bob, text) for text in "ab")
+    deliver(ann, bob)
+    with bob.db.transaction():
+        bob.store.running.remember(begun, 0, b"", b"o")
+        bob.db.execute("DROP TABLE task_pauses")
+        migrations.migrate(bob.db, 38, None)
+    pauses = TaskPauses(bob.db)
+    assert (pauses.numbers_logs(begun), pauses.numbers_logs(queued)) == (True, False)

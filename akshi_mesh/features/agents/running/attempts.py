@@ -27,6 +27,7 @@ import structlog
 import trio
 
 from akshi_mesh.features.agents.running.call_log import Flushed
+from akshi_mesh.features.agents.running.pauses import PauseAdapter
 from akshi_mesh.features.agents.running.redaction import SecretRedactor, without_secrets
 from akshi_mesh.router import SharedCommit
 from identity.keys import Did
@@ -87,6 +88,7 @@ class Attempts:
     is_unrestricted_device: Callable[[bytes], bool] = lambda _: False
     approvals: ports.ApprovalPort | None = None
     labels: LabelAdapter | None = None
+    pauses: PauseAdapter | None = None
 
     def __post_init__(self) -> None:
         self._traced: dict[bytes, bytes] = {}
@@ -382,6 +384,8 @@ class Attempts:
         task = task_run(attempt, self.mesh.me, self.token_of)
         if task.id in self.running.with_old_upload_limit:
             task = replace(task, allows_large_uploads=False)
+        if self.pauses is not None and self.pauses.numbers_logs(task.id):
+            task = replace(task, numbers_logs=True)
         peer = attempt.peer
         if attempt.is_attended and (peer == self.mesh.me or self.is_unrestricted_device(peer)):
             task = replace(task, is_attended=True)
@@ -398,6 +402,9 @@ class Attempts:
                 if consumers.is_unread(attempt.task_id):
                     return messages.Failed("journal", _UNREAD)
                 return messages.Completed(parts)
+            case ports.AttemptFailed(code, why, pauses=True):
+                await self._pause(attempt, messages.Failed(code, why))
+                return None
             case ports.AttemptFailed(code, why, trace):
                 self._note_trace(attempt, trace)
                 consumers.note_error(attempt.task_id, code)
@@ -412,6 +419,16 @@ class Attempts:
                 return None
             case _:
                 assert_never(ended)
+
+    async def _pause(self, attempt: StartAttempt, failure: messages.Failed) -> None:
+        assert self.pauses is not None, "the sandbox has the same port"
+        while attempt.task_id not in self._parked:
+            try:
+                self.pauses.pause(attempt.task_id, attempt.agent, failure)
+                self._parked.add(attempt.task_id)
+            except StorageUnavailable as error:
+                _log_unsaved(attempt, error)
+                await trio.sleep(ERROR_PAUSE_S)
 
 
 def _failed_by(bug: Exception, attempt: StartAttempt) -> messages.Failed:

@@ -36,6 +36,7 @@ from akshi_mesh.features.agents.running.journal_tags import warn_of_journal_as_t
 from akshi_mesh.features.agents.running.lock_origins import UNCHECKED, LockOrigins
 from akshi_mesh.features.agents.running.needs import AgentNeeds
 from akshi_mesh.features.agents.running.own_journals import OwnJournals
+from akshi_mesh.features.agents.running.pauses import PauseAdapter
 from akshi_mesh.features.agents.running.redaction import SecretRedactor
 from akshi_mesh.features.agents.running.runner_codes import RunnerCodes
 from akshi_mesh.features.agents.running.subtasks import TaskAdapter
@@ -153,6 +154,7 @@ class AgentHost:
             token_of=lambda hop: node.clients.token_of(hop),
             is_unrestricted_device=lambda key: node.devices.is_unrestricted(key),
             approvals=self.approvals,
+            pauses=self._pauses,
         )
         self.service = self._service()
         origins = LockOrigins(
@@ -163,7 +165,7 @@ class AgentHost:
         )
         node.early_runs += origins.hold_unchecked, self.supervisor.run, self.attempts.run
         node.warnings.append(origins.warnings)
-        node.runs.append(origins.run)
+        node.runs += origins.run, self._pauses.run
         self._maintain_log()
         node.agent_host = self
 
@@ -275,8 +277,18 @@ class AgentHost:
         def blocks_others(task_id: bytes) -> bool:
             return self.supervisor.blocks_others(task_id)
 
+        calls = CallLog(node.mesh, node.tasks.running, node.flusher.wait)
+        self._pauses = PauseAdapter(
+            node.mesh,
+            node.tasks,
+            calls,
+            secrets=self.secrets,
+            unpin=lambda task_id: self._codes.unpin(task_id),
+            add_post=lambda post: node.posts.add(post),
+            wall_ms=wall_ms,
+        )
         return Ports(
-            memory=CallLog(node.mesh, node.tasks.running, node.flusher.wait),
+            memory=calls,
             tasks=TaskAdapter(
                 node.mesh,
                 node.tasks,
@@ -307,6 +319,7 @@ class AgentHost:
             databases=self.databases,
             readers=readers,
             parking=ParkingAdapter(node.tasks),
+            pauses=self._pauses,
             tracer=tracer,
         )
 
@@ -382,7 +395,9 @@ class AgentHost:
         async def runner_image(agent: AgentSpec, cid: str) -> Image:
             return native.image_of(agent, await self._runner_codes.kept(agent, cid))
 
-        codes: TaskCodes = TaskCodes(node.database, wasm, node.agents, runner_image)
+        codes: TaskCodes = TaskCodes(
+            node.database, wasm, node.agents, runner_image, node.tasks.pauses.has_error
+        )
         node.early_runs += native.run, codes.run, self._runner_codes.run
         node.programs = native
         self._follow_erasures(native)
@@ -439,10 +454,15 @@ class AgentHost:
             elif not node.tasks.sent.get(task_id):
                 self._log.erase_task(task_id, None)
 
+        def erase_agent(name: str) -> None:
+            self._log.erase_agent(name)
+            with node.database.transaction():
+                node.tasks.pauses.erase_errors(name)
+
         def erase_readers(journal: str) -> None:
             for name, spec in node.agents.items():
                 if name == journal or spec.may_read_journal(journal):
-                    self._log.erase_agent(name)
+                    erase_agent(name)
 
         async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
             with contained("agent.log_unsaved"):
@@ -453,7 +473,7 @@ class AgentHost:
         node.early_runs.append(run)
         node.task_erased.append(erase_task)
         node.hooks.on_journal_removed.append(erase_readers)
-        node.hooks.on_fact_erased.append(self._log.erase_agent)
+        node.hooks.on_fact_erased.append(erase_agent)
         node.erasure.steps.append(partial(self._log.delete_old, node.agents))
         node.secrets_changed.append(self._log.note_new_secrets)
         self._log.note_new_secrets()  # one may have been set while the node was stopped

@@ -7,6 +7,9 @@ A database or a mount bypasses the gate, and the owner may have granted it only 
 been replaced. So each version's grants are recorded while it is current. A pinned task gets those
 that are both in that record and in the current configuration.
 
+A task that an error has paused tries the current code when it is resumed. It loses its pin once
+that code has repeated its calls.
+
 Release 0.1.0 did not store code. Its tasks run the agent's approved files with the 0.1.0 SDK.
 """
 
@@ -52,7 +55,8 @@ class TaskCodes:
     Start it with ``await nursery.start(codes.run)``.
 
     `agents` is a live view of the node's agent names. `runner_image` loads a stored
-    version of a tier 2 Python agent by its CID.
+    version of a tier 2 Python agent by its CID. `tries_current` returns whether a task ignores its
+    pin.
     """
 
     def __init__(
@@ -61,12 +65,14 @@ class TaskCodes:
         runtime: WasmRuntime,
         agents: Collection[str],
         runner_image: Callable[[AgentSpec, str], Awaitable[Image]],
+        tries_current: Callable[[bytes], bool] = lambda _: False,
     ) -> None:
         database.create(CODE_TABLES)
         self._database = database
         self._runtime = runtime
         self._agents = agents
         self._runner_image = runner_image
+        self._tries_current = tries_current
         self._shared: dict[tuple[str, str], tuple[AgentSpec, Image]] = {}  # by agent and code
         self._pinned: dict[bytes, str] = {}
         self._grants: dict[tuple[str, str], list[str]] = {}  # by agent and code
@@ -114,10 +120,9 @@ class TaskCodes:
 
     def narrowed(self, agent: AgentSpec, task_id: bytes) -> AgentSpec:
         """Return `agent` without the databases and mounts that the task's code never had."""
-        code = self._pinned.get(task_id)
-        if code is None or not (agent.postgres or agent.filesystem_mounted):
+        if not ((agent.postgres or agent.filesystem_mounted) and self.is_pinned(task_id)):
             return agent
-        had = self._grants.get((agent.name, code), [])
+        had = self._grants.get((agent.name, self._pinned[task_id]), [])
         return replace(
             agent,
             postgres=tuple(grant for grant in agent.postgres if grant.secret_place in had),
@@ -135,7 +140,13 @@ class TaskCodes:
 
     def is_pinned(self, task_id: bytes) -> bool:
         """Return whether a task must run on an earlier version of its agent's code."""
-        return task_id in self._pinned
+        return task_id in self._pinned and not self._tries_current(task_id)
+
+    def unpin(self, task_id: bytes) -> None:
+        """Let a task run its agent's current code from now on, in the open transaction."""
+        # If the transaction fails, the task still tries the current code, and so needs no pin.
+        self._database.execute("DELETE FROM task_codes WHERE task_id = ?", (task_id,))
+        self._pinned.pop(task_id, None)
 
     async def image(self, agent: AgentSpec, task_id: bytes) -> Image | None:
         """Return the earlier version of its agent's code that a task must keep running on.

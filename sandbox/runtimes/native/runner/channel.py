@@ -125,7 +125,7 @@ class RunnerChannel:
                 elif task:
                     if flag:
                         self.on_out_of_memory()
-                    self.finish(task, GuestReturned(frame.ok, frame.text, fuel_used=0))
+                    self.finish(task, GuestReturned(frame.ok, frame.text, 0, frame.is_bug))
 
     async def is_idle(self) -> bool:
         """Ask whether the tasks have no timer or work of their own. The agent may never answer."""

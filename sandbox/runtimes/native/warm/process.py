@@ -272,7 +272,7 @@ class RunnerProcess(ProgramProcess):
                 f"the agent's process ended with {how}; a library may have crashed or run out of "
                 f"memory: see `akshi-node agents logs {self.image.agent}`, or {_MORE_MEMORY}"
             )
-        return GuestReturned(ok=False, text=why, fuel_used=0)
+        return GuestReturned(ok=False, text=why, fuel_used=0, is_bug=True)
 
     def _finish(self, task: ProgramTask, outcome: GuestReturned) -> None:
         self.used_s = trio.current_time()

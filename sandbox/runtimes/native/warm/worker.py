@@ -56,7 +56,7 @@ class RunnerWorker(NativeWorker):
         self._open_calls = 0
         self._long_at_s = math.inf
         if process and process.hello and process.hello.error and not process.how.violation:
-            task.end(GuestReturned(ok=False, text=process.hello.error, fuel_used=0))
+            task.end(GuestReturned(ok=False, text=process.hello.error, fuel_used=0, is_bug=True))
         elif process is None or process.is_ending:
             task.end(None)
         else:

@@ -286,7 +286,9 @@ def _answer(function, *arguments):
     except Err as refusal:
         return refusal
     finally:
-        akshi_clock.fall_behind(is_long=function in _STARTABLE)
+        # A reading of the clock is a numbered call, which a new log line must not cause.
+        if function is not _task.log and function is not _task.progress:
+            akshi_clock.fall_behind(is_long=function in _STARTABLE)
 
 
 def _result(answer):

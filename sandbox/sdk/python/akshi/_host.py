@@ -13,6 +13,8 @@ from typing import Any, Self
 from akshi_values import Fault, Json, Parts
 from componentize_py_types import Err
 
+from akshi._bugs import note_act, note_call
+
 _PIECE_BYTES = 240 << 10
 _CALL_BYTES_MAX = 1 << 20
 _TIMEOUT_MS_MAX = (1 << 32) - 1
@@ -77,6 +79,8 @@ class runtime:
 
     @staticmethod
     def call(function: Callable[..., str], *arguments: object) -> str:
+        if sys.exception() is not None:
+            note_call(function, *arguments)
         try:
             return function(*arguments)
         except Err as refusal:
@@ -151,6 +155,7 @@ def _async[**Parameters, ResultT](
 
     @functools.wraps(function)
     async def sibling(*arguments: Parameters.args, **named: Parameters.kwargs) -> ResultT:
+        note_act()  # the thread that makes the call does not see the caller's exception
         async with _turn(function.__name__, lasts=function.__name__ in _LASTING) as turn:
             return await turn.awaited(functools.partial(function, *arguments, **named))
 

@@ -17,6 +17,7 @@ from typing import Any, overload
 from akshi_values import BadInput, Fault, GiveUp, Json, Rejected, StepFailed
 from wit_world.imports import http_fetch as _http_fetch
 
+from akshi._bugs import note_act
 from akshi._host import SdkState, Turn, _base64, _is_in_step, _turn, runtime
 from akshi._sleep import sleep, sleep_async
 from akshi._step_classes import check_return_type
@@ -133,6 +134,7 @@ class _Step:
     def __init__(
         self, function: Callable[..., Any], arguments: tuple[object, ...], keywords: Json
     ) -> None:
+        note_act()
         self.outcome: Json = {}
         definition = defined_as(function)
         self._function = function

@@ -24,6 +24,7 @@ import akshi
 import akshi_agent
 from akshi._activity import count_timeouts
 from akshi._agent import _FAILURES, _SCHEMA_QUERY, _why
+from akshi._bugs import is_bug
 from akshi._host import SdkState, runtime
 
 from sandbox.hostcall import Answer, FrameKind, GuestReturned, Run
@@ -215,7 +216,9 @@ def _failed(failure: BaseException) -> GuestReturned:
     if link.socket is None and isinstance(failure, SystemExit):  # a forked child
         raise failure
     why = _cleaned(_why(failure)) if isinstance(failure, _FAILURES) else _explained(failure)
-    return GuestReturned(ok=False, text=why[:_RESULT_CHARS_MAX], fuel_used=0)
+    return GuestReturned(
+        ok=False, text=why[:_RESULT_CHARS_MAX], fuel_used=0, is_bug=is_bug(failure)
+    )
 
 
 def _explained(bug: BaseException) -> str:
