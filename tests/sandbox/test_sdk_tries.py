@@ -56,8 +56,7 @@ def run(akshi, function, methods, faults):
         try:
             return akshi.step(function, *methods)
         except akshi.Fault as fault:
-            assert "approval-denied: the note" not in fault.why
-            return fault.code
+            return "leaked" if "approval-denied: the note" in fault.why else fault.code
         except (akshi.StepFailed, akshi.Rejected) as error:
             return type(error).__name__
 

@@ -46,7 +46,7 @@ class Job:
 
     def __init__(self, pool, function) -> None:
         self.pool, self.function, self.future = pool, function, _Future(self)
-        self.values = [variable.get() for variable in carried]
+        self.values = {variable: variable.get() for variable in carried}
         self.is_independent = not _shares(function)
         self.made = self.waits_for = self.awaiter = None
         self.repeated, self.postponed, self.is_dropped = 0, [], False
@@ -165,7 +165,7 @@ def run_next() -> None:
     below, current, job.repeated = current, job, 0
     stack.append(job)
     job.pool.free -= 1
-    tokens = [variable.set(value) for variable, value in zip(carried, job.values)]
+    tokens = [variable.set(value) for variable, value in job.values.items()]
     try:
         result = job.function()
     except SetAside:
