@@ -189,6 +189,7 @@ nav:
           - docs/spec/files.md
           - docs/spec/agent-abi.md
           - docs/spec/runner.md
+          - docs/spec/cleanup.md
           - docs/spec/approvals.md
           - docs/spec/labels.md
           - docs/spec/services.md

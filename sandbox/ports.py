@@ -296,6 +296,19 @@ class ParkingPort(Protocol):
         """
 
 
+class CleanupPort(Protocol):
+    """The stored state of the tasks that clean up after a cancellation or an expiry."""
+
+    def expiry_of(self, task_id: bytes) -> int | None:
+        """Return the task's new expiry if its cleanup is due, or else None."""
+
+    def has_lost_subtask(self, task_id: bytes) -> bool:
+        """Return whether one of the task's subtasks was cancelled, and has not completed."""
+
+    def note_cleaned_up(self, task_id: bytes) -> None:
+        """Record, in its own transaction, that the task's code has nothing left to do."""
+
+
 class AuditPort(Protocol):
     """The node's audit log."""
 
@@ -548,6 +561,7 @@ class Ports:
     steps: StepPort | None = None
     confirmations: ConfirmationPort | None = field(default=None, kw_only=True)
     pauses: PausePort | None = field(default=None, kw_only=True)
+    cleanups: CleanupPort | None = field(default=None, kw_only=True)
     offers: OfferUsePort | None = field(default=None, kw_only=True)
     # Only the assistant uses the next six, and `sandbox/assistant/ports.py` has their types.
     assistant: object = field(default=None, kw_only=True)

@@ -29,6 +29,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent_audit import AgentAudit
 from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.attempt import Attempt
+from sandbox.agents.cleanup import CANCEL_GRACE_S
 from sandbox.agents.draft import DRAFT_GONE, DraftSlot
 from sandbox.agents.pauses import Pauses
 from sandbox.agents.pausing import may_ever_pause
@@ -65,9 +66,6 @@ from sandbox.runtimes.base import (
     StartFailed,
 )
 
-# How long a guest may run after `is-cancelled` turns true, before it is killed. Work for a node
-# that is no longer trusted must stop within one second, so this has to be shorter.
-CANCEL_GRACE_S = 0.5
 ATTEMPTS_MAX = 3  # per task, when its workers crash
 _KILLED_OFTEN = (
     f"the worker was lost {ATTEMPTS_MAX} times, so the machine may be out of memory; "
@@ -294,6 +292,10 @@ class AgentTasks:
         """Cancel a task. Return False if it is neither queued nor running in this agent."""
         if task_id not in self._admitted:
             return False
+        if self._ports.cleanups and self._ports.cleanups.expiry_of(task_id) is not None:
+            if session := self.sessions.get(task_id):  # a later attempt finds out by itself
+                session.attempt.context.cleanup.interrupt()
+            return True
         self._admitted[task_id] = _Intent.CANCEL
         if session := self.sessions.get(task_id):
             session.attempt.cancel(grace_s=CANCEL_GRACE_S)
@@ -357,8 +359,7 @@ class AgentTasks:
                     await session.attempt.prepare()
                     outcome = await self._outcome(session, lease, directory)
                 if isinstance(outcome, AttemptCompleted | AttemptFailed):
-                    is_exempt = session.attempt.has_staged_sql or self._never_pauses(task)
-                    outcome = await session.attempt.pausing.judged(outcome, is_exempt=is_exempt)
+                    outcome = await self._judged(session.attempt, outcome)
             except PortRefused as refused:  # a write failed; the caller retries
                 return AttemptFailed(refused.fault.code.value, refused.fault.why)
             finally:
@@ -386,6 +387,12 @@ class AgentTasks:
             elif not outcome.may_retry:
                 return AttemptFailed("worker-fault", outcome.why)
         return AttemptFailed("worker-fault", "the worker process crashed too many times")
+
+    async def _judged(self, attempt: Attempt, outcome: Outcome) -> Outcome:
+        """Return what an outcome means for a task that may pause, or that must clean up."""
+        is_exempt = attempt.has_staged_sql or self._never_pauses(attempt.task)
+        outcome = await attempt.pausing.judged(outcome, is_exempt=is_exempt)
+        return attempt.context.cleanup.judged(outcome)
 
     def _data_refusal(self, task: TaskRun) -> AttemptFailed | None:
         """Refuse a task without permission for a mount or a database, before it gets a process."""

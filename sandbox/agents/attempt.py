@@ -262,11 +262,7 @@ class Attempt:
         if (completed := s3_fetch.completed(request.call, opened)) is not request.call:
             request = opened.request = replace(request, call=completed)
         try:
-            if _uses_data(request) and self.context.worker_lease is not None:
-                await self.context.worker_lease.take_turn()
-            if request.function is BeginStep and self.context.worker_lease is not None:
-                await self.context.worker_lease.wait_alone()
-            await opened.wait_admitted()
+            await self._admit(opened)
         except ActFailed as cancelled:
             self._report_answer(request, cancelled.fault)
             return cancelled.fault
@@ -274,6 +270,7 @@ class Attempt:
             self._report.unanswered.add(request.number)
         answer = opened.labelled(await self._play_in_span(request))
         self._report_answer(request, answer, is_replayed=opened.is_replayed)
+        self.context.cleanup.note_answer(opened, answer)
         self.context.note_answer(call, answer)
         self.context.steps.note_answer(request, answer)
         self.pausing.note_answer(opened, answer)
@@ -296,6 +293,16 @@ class Attempt:
         if isinstance(request.call, BeginStep):
             self._step_audit.began(request.number, request.call.function_name)
         return answer
+
+    async def _admit(self, call: OpenHostCall) -> None:
+        """Wait until `call` may pass the gate. Raises ActFailed."""
+        lease = self.context.worker_lease
+        if _uses_data(call.request) and lease is not None:
+            await lease.take_turn()
+        if call.request.function is BeginStep and lease is not None:
+            await lease.wait_alone()
+        await call.wait_admitted()
+        await self.context.cleanup.admit(call)
 
     def _report_answer(
         self, request: Request, answer: Answer, *, is_replayed: bool = False
@@ -546,6 +553,8 @@ class Attempt:
             case Recall(number):
                 return self._recall(number)
             case Consult(request):
+                if why := self.context.cleanup.refusal(call):
+                    return NodeState(call.me, call.resolve, stopped=why)
                 return self._consult(request)
             case Audit(event, request, fault, facts):
                 return self._record(event, request, fault, facts)

@@ -78,6 +78,7 @@ class DataGuard:
 
         async def watch() -> None:
             while not end_if_refused():
+                context.cleanup.cut_late_statements()
                 with trio.move_on_after(POLL_S):
                     await alarm.wait()
 

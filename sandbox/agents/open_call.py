@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 
 from sandbox.agents.answers import WaitMark
+from sandbox.agents.cleanup import FINISH_S, Cleanup, Leeway
 from sandbox.agents.machine_zone import machine_zone
 from sandbox.agents.mounts import Mount
 from sandbox.capabilities.base import (
@@ -64,6 +65,7 @@ class OpenHostCall:
         has_rate: Whether the rate limit allows the call, or None until it is counted.
         waiting: What the call is waiting for, while its task can be suspended.
         is_woken: Whether an event that the call is waiting for has occurred since it last checked.
+        leeway: How long the call may take in a cleanup, or None if a cleanup does not limit it.
     """
 
     def __init__(self, shared: TaskContext, request: Request, *, is_started: bool) -> None:
@@ -72,6 +74,7 @@ class OpenHostCall:
         self.is_started = is_started
         self.is_marked = self.is_replayed = self.is_woken = self.needs_flush = False
         self.is_approved = False
+        self.leeway: Leeway | None = None
         self.caller: WaitingClient | None = None
         self._may_carry_private_data = False
         self.has_rate: bool | None = None
@@ -123,10 +126,16 @@ class OpenHostCall:
                 # A graceful shutdown also waits for this fsync, because the call is already marked
                 # as begun.
                 await self.wait_flushed()
+                if self.leeway and (why := self.cleanup.refusal(self)):
+                    raise ActFailed(FaultCode.CANCELLED, why)
                 self._is_performed = True
                 token = IS_CALL_APPROVED.set(self.is_approved)
                 try:
                     answer = await request.call.perform(self, target)
+                except PortRefused as refused:
+                    if self.leeway:
+                        self.cleanup.raise_if_cut(self, refused.fault)
+                    raise
                 finally:
                     IS_CALL_APPROVED.reset(token)
         # JSON escaping can push a result past the limit that was checked earlier, and an oversized
@@ -177,6 +186,11 @@ class OpenHostCall:
         if not self.agent.workspace or self.request.call.is_irreversible:
             return False
         return not (self.request.function.is_repeatable and self._shared.may_resume())
+
+    @property
+    def is_sent(self) -> bool:
+        """Whether the call may have left the node."""
+        return self._is_performed and self.request.function.effect is Effect.OUTSIDE
 
     @property
     def needs_others(self) -> bool:
@@ -311,7 +325,8 @@ class OpenHostCall:
     async def waited[AnswerT](
         self, answer: Coroutine[Any, Any, AnswerT], *, leaves: bool = False
     ) -> AnswerT:
-        return await self._shared.waited(answer, leaves=leaves)
+        waiting = self._shared.waited(answer, leaves=leaves)
+        return await (self.cleanup.cut_short(self, waiting) if self.leeway else waiting)
 
     async def sleep(self, seconds: float) -> None:
         await self.waited(trio.sleep(seconds))  # noqa: ASYNC105 - `waited` awaits it
@@ -419,7 +434,9 @@ class OpenHostCall:
     def still_wanted(self) -> str | None:
         if self._shared.why_left:
             return self.stop_reason() or self._shared.why_left
-        return self._shared.why_abandoned if self._shared.is_abandoned else self.stop_reason()
+        if self._shared.is_abandoned:
+            return self._shared.why_abandoned
+        return self.stop_reason() or self.cleanup.refusal(self)
 
     def still_paying(self) -> str | None:
         return KILL_SWITCH if self._node.spend_halted else None
@@ -447,11 +464,16 @@ class OpenHostCall:
     # --- task, agent and node state ---
 
     @property
+    def cleanup(self) -> Cleanup:
+        return self._shared.cleanup
+
+    @property
     def is_cancelled(self) -> bool:
-        return self._shared.is_cancelled
+        return self._shared.is_cancelled or self.cleanup.is_due
 
     def left_s(self) -> float:
-        return self._shared.left_s()
+        # A task that cleans up must learn of its expiry as a cancellation, and not as a timeout.
+        return self._shared.left_s() + (2 * FINISH_S if self.cleanup.may_have_acted else 0)
 
     def extend_deadline(self) -> None:
         self._shared.extend_deadline()

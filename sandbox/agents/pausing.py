@@ -114,7 +114,7 @@ class Pausing:
     def _is_over(self) -> bool:
         context = self._context
         now_ms = context.agent_context.host_context.wall_ms()
-        return context.is_cancelled or self._task.expires_ms <= now_ms
+        return context.is_cancelled or context.task.expires_ms <= now_ms
 
     def _may_replay(self) -> bool:
         """Return False if the task has sent something that its log does not cover."""

@@ -154,6 +154,7 @@ class TaskPostgres:
             raise PortRefused(TOO_LATE.code, TOO_LATE.why)
 
     def note_statement(self, name: str) -> None:
+        self._context.cleanup.check_statement()
         self._refuse_outside_step(has_steps=self._steps.has_begun)
         self._has_sent = True
         for this in self._steps.open_tries():

@@ -13,6 +13,7 @@ that a person has answered.
 from dataclasses import dataclass
 from typing import Final
 
+from sandbox.agents.cleanup import NOTICE
 from sandbox.agents.lasting_calls import is_lasting
 from sandbox.capabilities.base import Effect
 from sandbox.errors import Fault, FaultCode
@@ -55,6 +56,7 @@ class ReplayTail:
         # Each is the highest number of a lasting call, without those of bookkeeping.
         self._last_call = self._last_request = self._last_refusal = -1
         self._kept = -1  # this call and those before it must never be made again
+        self._notice = -1  # the last call that a cancellation has refused
         self._open_steps: dict[int, _Tries] = {}
         self._failed: _Tries | None = None
 
@@ -67,10 +69,12 @@ class ReplayTail:
         number = request.number
         name = request.function.name
         self._unanswered.discard(number)
+        if answer == Fault(FaultCode.CANCELLED, NOTICE.format(number)):
+            self._notice = number
         if not (has_waited or is_lasting(request)):
             return
         self._lasting.append(number)
-        if name.startswith(_BOOKKEEPING):
+        if name.startswith(_BOOKKEEPING) or number == self._notice:
             return
         self._last_call = max(self._last_call, number)
         if name not in _SLEEPS:
@@ -108,9 +112,13 @@ class ReplayTail:
         kept = max(self._kept, *self._unanswered, -1)
         failed = self._failed
         if failed is not None and failed.first > kept and self._last_call <= failed.last:
-            return failed.first
-        is_refused = self._last_refusal == self._last_call > kept
-        return self._last_refusal if is_refused else None
+            first = failed.first
+        elif self._last_refusal == self._last_call > kept:
+            first = self._last_refusal
+        else:
+            return None
+        # A cleanup makes each call twice, and a fix may change it.
+        return min(first, self._notice) if self._notice > kept else first
 
     def last_lasting(self, *, before: int | None) -> int:
         """Return the number of the last call that a replay in tier 1 must repeat."""

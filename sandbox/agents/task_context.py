@@ -18,6 +18,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, fingerprint
 from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.answers import AnswerMemory, WaitMark
+from sandbox.agents.cleanup import FINISH_S, NO_CLEANUP, Cleanup
 from sandbox.agents.job_mark import RESUMES_MAX, resumes_in
 from sandbox.agents.labelling import LabelTracker
 from sandbox.agents.open_call import OpenHostCall
@@ -103,6 +104,9 @@ class TaskContext:
         self._paused_left_s = 0.0
         self._clock_s = math.inf
         self._end_by_s = math.inf
+        self._is_limit_last = self._ends_at_expiry = False
+        self.cleanup = Cleanup(self)
+        self.cleanup.check_due()
         self.lock_ends_s = math.inf  # when the task has held the database lock for too long
         self._progress = ProgressTracker()
         self._failed_calls_s = 0.0  # time spent in failed server calls since the last progress
@@ -359,7 +363,9 @@ class TaskContext:
 
     @property
     def deadline_s(self) -> float:
-        return min(self._clock_s, self._end_by_s)
+        # An open step may finish after the expiry. A paused clock has its own grace.
+        may_finish = self._ends_at_expiry and self.cleanup.may_have_acted and not self._pauses
+        return min(self._clock_s + (FINISH_S if may_finish else 0), self._end_by_s)
 
     def left_s(self) -> float:
         """Return the time that remains until the task expires."""
@@ -370,11 +376,24 @@ class TaskContext:
 
     def extend_deadline(self) -> None:
         """Reset the guest's time limit, but not past the task's expiry."""
-        wall_clock_s = min(self.agent.wall_clock_s, self.left_s())
+        if not self._is_limit_last:
+            self._set_limit(self.agent.wall_clock_s)
+
+    def set_last_limit(self, limit_s: float) -> None:
+        """Give the guest a time limit that nothing resets, after its task's expiry has moved."""
+        self._is_limit_last = True
+        self._set_limit(limit_s)
         if self._pauses:
-            self._paused_left_s = wall_clock_s
+            self._clock_s = trio.current_time() + max(0.0, self.left_s()) + EXPIRY_GRACE_S
+        self._node.deadlines.moved(self.deadline_s)
+
+    def _set_limit(self, limit_s: float) -> None:
+        left_s = self.left_s()
+        self._ends_at_expiry = left_s < limit_s
+        if self._pauses:
+            self._paused_left_s = min(limit_s, left_s)
         else:
-            self._clock_s = trio.current_time() + wall_clock_s
+            self._clock_s = trio.current_time() + min(limit_s, left_s)
 
     def note_answer(self, call: Call, answer: str | Fault) -> None:
         """Restart the task's default time limit if this host call's result shows progress."""
@@ -494,7 +513,7 @@ class TaskContext:
     def why_abandoned(self) -> str:
         """The reason why the open calls were interrupted."""
         if self.is_cancelled:
-            return "the task is being cancelled"
+            return NO_CLEANUP if self.cleanup.applies else "the task is being cancelled"
         return self._node.stopped or "the agent is no longer working on the task"
 
     async def waited[AnswerT](

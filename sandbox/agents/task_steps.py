@@ -117,11 +117,20 @@ class TaskSteps:
 
     def has_call(self, number: int) -> bool:
         """Return whether an open step has made the call `number`."""
-        return self._try_of(number) is not None
+        return self.step_of(number) is not None
+
+    def step_of(self, number: int) -> int | None:
+        """Return the open step that has made the call `number`, or None."""
+        makers = (at for at, step in self._open.items() if number in reversed(step.calls))
+        return next(makers, None)
+
+    def note_refused(self, number: int) -> None:
+        """Count a `step.begin` that a cancellation has refused as reached."""
+        self._begun.add(number)
 
     def _try_of(self, number: int) -> StepTry | None:
-        steps = self._open.values()
-        return next((step.this_try for step in steps if number in reversed(step.calls)), None)
+        step = self.step_of(number)
+        return None if step is None else self._open[step].this_try
 
     def open_tries(self) -> list[StepTry]:
         return [step.this_try for step in self._open.values()]

@@ -217,6 +217,7 @@ class WorkerLease:
             unsent=UnsentCalls(context),
             postgres=self.postgres,
             steps=context.steps,
+            is_cleaning_up=lambda: context.cleanup.is_due,
             tenant=self._tenancy,
         )
 
@@ -224,6 +225,10 @@ class WorkerLease:
         """Notify a native agent that its task was cancelled."""
         if self._program is not None:
             self._program.cancel()
+
+    @property
+    def shares_process(self) -> bool:
+        return self._program is not None and len(self._program.tenants()) > 1
 
     @property
     def has_process(self) -> bool:

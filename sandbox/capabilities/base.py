@@ -259,6 +259,16 @@ class TryEnding(StrEnum):
     AGAIN = "again"  # it has failed, and the agent wants another try
 
 
+class CleanupJudge(Protocol):
+    """Decides about the calls that a cancellation has refused; see `sandbox.agents.cleanup`."""
+
+    def decide(self, refused: int, place: str) -> str:
+        """Return the verdict on the call with the number `refused`. Raises ActFailed."""
+
+    def apply(self, refused: int, verdict: str) -> None:
+        """Put a new or replayed verdict into effect."""
+
+
 class StepRecorder(Protocol):
     """Records the steps of one attempt; see `sandbox.agents.task_steps`."""
 
@@ -310,6 +320,9 @@ class CallContext(Protocol):
 
     @property
     def steps(self) -> StepRecorder: ...
+
+    @property
+    def cleanup(self) -> CleanupJudge: ...
 
     @property
     def number(self) -> int:

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from sandbox.capabilities import (
     blobs,
+    cleanup,
     decisions,
     durable_steps,
     entries,
@@ -71,6 +72,7 @@ _FUNCTIONS: Final[dict[bytes, type[HostCall]]] = {
     WRITE_URL.encode(): http_bodies.WriteBody,
     **named_journals.FUNCTIONS,
     **records.FUNCTIONS,
+    cleanup.URL: cleanup.CleanUp,
     decisions.URL: decisions.Decide,
     durable_steps.BEGIN_URL: durable_steps.BeginStep,
     durable_steps.END_URL: durable_steps.EndStep,

@@ -191,6 +191,7 @@ class Assignment:
     postgres: TaskPostgresPort | None = None
     steps: StepsPort | None = None
     tenant: Tenant | None = None
+    is_cleaning_up: Callable[[], bool] = lambda: False
 
 
 class StepsPort(Protocol):

@@ -135,6 +135,10 @@ class Cleanups:
         is_withdrawn = f"cancel AND counted = {DeliveryStatus.EXPIRED:d} AND NOT answered"
         return self._subtasks(task_id, f"{is_withdrawn} AND {_WAS_SENT}")
 
+    def unconfirmed(self, task_id: bytes) -> list[bytes]:
+        """Return the subtasks whose result a cleanup must not get yet, since it may be wrong."""
+        return self.withdrawn(task_id) if task_id in self.due() else []
+
     def has_lost_subtask(self, task_id: bytes) -> bool:
         """Return whether a subtask was cancelled, and has not completed in spite of that."""
         is_cancelled = f"cancel OR result ->> '$.status.state' IS '{TaskState.CANCELED}'"

@@ -328,8 +328,8 @@ class TaskEngine:
         return self._sender.cancel(task_id, now)
 
     def abort(self, task_id: bytes, why: str, now: Moment) -> list[Effect]:
-        """Like `cancel`, but a task that this node sent to itself ends without its cleanup."""
-        effects = self.cancel(task_id, now)
+        """Cancel a sent or received task. If it runs on this node, it ends without its cleanup."""
+        effects = self.cancel(task_id, now) if self._store.sent.get(task_id) else []
         if (received := self._store.received.get(task_id)) is not None:
             effects += self.receiver.abort(received, why, now)
         return effects

@@ -707,7 +707,8 @@ def _print_cancelled(task: TaskInfo) -> None:
     _print_state(task)
     if task["direction"] == "sent" and not task["final"]:
         output.note(
-            "the task is being cancelled; it ends when the agent's node receives the request"
+            "the task is being cancelled; it ends when the agent's node has received the request,"
+            " and the agent has cleaned up"
         )
     elif task["final"] and task["state"] != TaskState.CANCELED:
         output.note("nothing was cancelled, because the task had already ended")

@@ -886,12 +886,21 @@ async def today(tasks: TaskService) -> list[AgentDay]:
 
 
 @operations.changes(for_clients=True, urgent=True)
-async def cancel(tasks: TaskService, caller: Caller, task_id: TaskId) -> TaskInfo:
+async def cancel(
+    tasks: TaskService,
+    caller: Caller,
+    task_id: TaskId,
+    *,
+    now: Annotated[bool, "Skip or end its cleanup. This only works on its agent's node."] = False,
+) -> TaskInfo:
     """Cancel a task.
+
+    A Python agent's task that has changed something first runs its `finally` and `except` blocks.
+    A paused task on this node ends without them.
 
     Example: akshi-node task cancel 9b1c02de
     """
-    return tasks.cancel(caller, task_id)
+    return tasks.cancel(caller, task_id, skips_cleanup=now)
 
 
 @operations.changes()

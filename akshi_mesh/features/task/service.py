@@ -28,6 +28,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.providers import Providers
 from akshi_mesh.context.trusted_nodes import TrustedNodes, hint_for_name
 from akshi_mesh.features.task.bulk import BulkTasks
+from akshi_mesh.features.task.cancelling import cancel_task
 from akshi_mesh.features.task.config import TasksConfig
 from akshi_mesh.features.task.confirmations import TaskConfirmations
 from akshi_mesh.features.task.conversations import OwnConversations, cursor_of, page_start
@@ -90,7 +91,6 @@ from sync.tasks.lists import (
 from sync.tasks.messages import MESSAGE_ARTIFACT, artifact_parts, joined_text
 from sync.tasks.pools import key_of, node_of, tag_of
 from sync.tasks.questions import NewReply
-from sync.tasks.receiver import BY_OWNER, BY_SENDER
 from sync.tasks.running import Recordings, RunningTasks
 from sync.tasks.sender import NewTask
 from sync.tasks.states import TaskState
@@ -540,19 +540,9 @@ class TaskService:
         did = address.did(me=str(self.did), resolve=self._resolve)
         return None if did is None else f"{did}/{address.agent}"
 
-    def cancel(self, caller: Caller, task_id: str) -> TaskInfo:
+    def cancel(self, caller: Caller, task_id: str, *, skips_cleanup: bool = False) -> TaskInfo:
         view = self.view(caller, task_id)
-        received = self.mesh.tasks.views.of_own_device(view.id)
-        paused = self.mesh.tasks.views.paused(view.id) if caller.client is None else None
-        with self.mesh.transaction():
-            if paused is not None:  # its code is broken or was stopped, so it gets no cleanup
-                why = BY_SENDER if view.role == "sent" else BY_OWNER
-                effects = self.mesh.tasks.receiver.abort(paused, why, self.clock())
-            elif received is not None:
-                effects = self.mesh.tasks.receiver.cancel_here(received, self.clock())
-            else:
-                effects = self.mesh.tasks.cancel(view.id, self.clock())
-            self.mesh.after_commit(effects)
+        cancel_task(self.mesh, view, self.clock(), caller=caller, skips_cleanup=skips_cleanup)
         return self._info(self.mesh.tasks.views.get(view.id))
 
     def resume(self, task_id: str, *, repeats: bool = False) -> TaskInfo:

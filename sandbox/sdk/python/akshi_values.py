@@ -32,6 +32,23 @@ class Fault(Exception):
         return type(self), (self.code, self.why), vars(self)
 
 
+class Cancelled(BaseException):
+    """The task was cancelled or has expired. Undo its work in `finally` or `except`.
+
+    From then on, each wait, step and request raises this, except inside `finally`, `except` and
+    `__exit__`. A question, a decision or a long sleep raises even there, until it has been raised
+    once. `except Exception` does not catch it, and a task that catches it still ends as cancelled.
+
+    The sender hears of the cancellation after the cleanup. A cleanup may make 100 such calls, has
+    one time limit, and cannot ask the sender. If it fails or is cut off, the outcome is unknown.
+    The task's journal entries and changes to `akshi.database` are dropped. In tier 2, put another
+    library's requests and SQL into a step.
+    """
+
+    def __str__(self) -> str:
+        return "the task is being cancelled"
+
+
 class GiveUp(Exception):
     """Raise this to fail the task. The sender receives the exception's message."""
 

@@ -89,6 +89,7 @@ class Attempts:
     approvals: ports.ApprovalPort | None = None
     labels: LabelAdapter | None = None
     pauses: PauseAdapter | None = None
+    is_cleaning_up: Callable[[bytes], bool] = lambda _: False
 
     def __post_init__(self) -> None:
         self._traced: dict[bytes, bytes] = {}
@@ -144,11 +145,11 @@ class Attempts:
             self._nursery.start_soon(self._run, attempt)
 
     def cancel(self, task_id: bytes) -> None:
-        if task_id in self._ongoing:
-            self._cancelled.add(task_id)
-        else:  # it was parked
-            self._withdraw(task_id)
         self.supervisor.cancel(task_id)
+        if task_id in self._ongoing and not self.is_cleaning_up(task_id):
+            self._cancelled.add(task_id)
+        else:  # it was parked, or it goes on without what it has asked for
+            self._withdraw(task_id)
 
     def _withdraw(self, task_id: bytes) -> None:
         """Cancel any approval requests left by earlier attempts of a task."""

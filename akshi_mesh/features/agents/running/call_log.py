@@ -136,6 +136,25 @@ class ParkingAdapter:
         self.tables.parked.note_turn(agent, task_id)
 
 
+@dataclass(eq=False, repr=False)
+class CleanupAdapter:
+    """Implements `CleanupPort`, which documents the methods."""
+
+    mesh: SyncEngine
+
+    def expiry_of(self, task_id: bytes) -> int | None:
+        return self.mesh.tasks.cleanups.due().get(task_id)
+
+    @refuse_without_storage()
+    def has_lost_subtask(self, task_id: bytes) -> bool:
+        return self.mesh.tasks.cleanups.has_lost_subtask(task_id)
+
+    @refuse_without_storage()
+    def note_cleaned_up(self, task_id: bytes) -> None:
+        with self.mesh.transaction():
+            self.mesh.tasks.cleanups.note_cleaned_up(task_id)
+
+
 @contextmanager
 def _refuse_over_limit() -> Iterator[None]:
     try:

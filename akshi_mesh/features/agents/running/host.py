@@ -29,7 +29,7 @@ from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.rights import ConfiguredAgents
 from akshi_mesh.features.agents.running.agent_log import AgentLog
 from akshi_mesh.features.agents.running.attempts import Attempts
-from akshi_mesh.features.agents.running.call_log import CallLog, ParkingAdapter
+from akshi_mesh.features.agents.running.call_log import CallLog, CleanupAdapter, ParkingAdapter
 from akshi_mesh.features.agents.running.deadlocks import DeadlockCheck
 from akshi_mesh.features.agents.running.journal_adapter import EntrySearch, JournalAdapter
 from akshi_mesh.features.agents.running.journal_tags import warn_of_journal_as_tag
@@ -155,6 +155,10 @@ class AgentHost:
             is_unrestricted_device=lambda key: node.devices.is_unrestricted(key),
             approvals=self.approvals,
             pauses=self._pauses,
+            is_cleaning_up=lambda task_id: task_id in node.mesh.tasks.cleanups.due(),
+        )
+        node.mesh.tasks.cleanups.can_clean_up.fill(
+            lambda name: name in node.agents and node.agents[name].is_own_python
         )
         self.service = self._service()
         origins = LockOrigins(
@@ -298,6 +302,7 @@ class AgentHost:
                 scope_of=self.permissions.scope_of,
                 label_bits=lambda task_id: node.labels.bits_of(task_id),
                 is_detached=lambda subtask: node.task.is_detached(subtask),
+                unconfirmed=node.mesh.tasks.cleanups.unconfirmed,
                 tracer=tracer,
             ),
             journals=JournalAdapter(
@@ -320,6 +325,7 @@ class AgentHost:
             readers=readers,
             parking=ParkingAdapter(node.tasks),
             pauses=self._pauses,
+            cleanups=CleanupAdapter(node.mesh),
             tracer=tracer,
         )
 

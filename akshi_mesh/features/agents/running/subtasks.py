@@ -61,6 +61,7 @@ class TaskAdapter:
     # Whether a subtask is *detached*: its node is offline, so its result will be posted to the
     # conversation later instead of being returned.
     is_detached: Callable[[bytes], bool] = lambda _: False
+    unconfirmed: Callable[[bytes], Sequence[bytes]] = lambda _: ()  # see `Cleanups.unconfirmed`
 
     @refuse_without_storage()
     def send(
@@ -136,7 +137,10 @@ class TaskAdapter:
                     pending = [subtask for subtask in pending if not self.is_detached(subtask)]
                 if not pending:
                     break
-                ended = self.tables.sent.first_ended(pending)
+                unconfirmed = self.unconfirmed(task_id)
+                ended = self.tables.sent.first_ended(
+                    [id for id in pending if id not in unconfirmed]
+                )
                 if ended is not None:
                     return EndedTask(ended.id.hex(), without_bits(ended.report))
                 await self.router.wait_changed(pending)

@@ -179,7 +179,7 @@ class RunnerChannel:
                     )
                     return ""
                 case "task.is-cancelled", _:
-                    return "true" if task.cancelled.is_set() else "false"
+                    return json.dumps(task.cancelled.is_set() or task.assignment.is_cleaning_up())
             calls = ClientCalls(task.calls, given_up.wait, step)
             return await calls.call(call.function, *call.arguments)
         except MalformedInput as malformed:

@@ -29,6 +29,7 @@ current = None  # the job whose code runs; None in the main code and in coroutin
 loop = None  # the event loop that waits below the jobs
 block = None  # set by `akshi_calls`: waits up to some seconds for the end of an open call
 carried = ()  # context variables that a job takes from its submitter, not from the job below it
+after_sleep = inheriting = None  # set by `akshi_main`, for a cancellation
 _locks = weakref.WeakSet()
 _semaphores = weakref.WeakSet()
 _sleep, _wait, _acquire = time.sleep, threading.Condition.wait, threading.Semaphore.acquire
@@ -47,6 +48,7 @@ class Job:
     def __init__(self, pool, function) -> None:
         self.pool, self.function, self.future = pool, function, _Future(self)
         self.values = {variable: variable.get() for variable in carried}
+        self.run = inheriting(function)
         self.is_independent = not _shares(function)
         self.made = self.waits_for = self.awaiter = None
         self.repeated, self.postponed, self.is_dropped = 0, [], False
@@ -167,7 +169,7 @@ def run_next() -> None:
     job.pool.free -= 1
     tokens = [variable.set(value) for variable, value in job.values.items()]
     try:
-        result = job.function()
+        result = job.run()
     except SetAside:
         aside.append(job)
     except Dropped:
@@ -183,7 +185,7 @@ def run_next() -> None:
         stack.pop()
         job.pool.free += 1
         if job not in aside:
-            job.function = job.made = job.waits_for = None
+            job.function = job.run = job.made = job.waits_for = None
 
 
 def run_all() -> None:
@@ -290,6 +292,7 @@ def sleep_alone(seconds) -> None:
     _sleep(seconds)
     if seconds > 0:
         akshi_clock.fall_behind()
+        after_sleep(seconds)
 
 
 def _refuse_thread(_thread) -> None:

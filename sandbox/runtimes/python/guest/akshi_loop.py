@@ -10,6 +10,7 @@ import akshi_calls
 import akshi_clock
 import akshi_jobs
 import akshi_limits
+from akshi_values import Cancelled
 from akshi_web import Connection, look_up
 
 _BUSY_TURNS_MAX = 64  # a loop that always has work still looks at jobs and calls so often
@@ -183,7 +184,7 @@ class _Transport(asyncio.Transport):
     async def _ask(self) -> None:
         try:
             self._deliver(await akshi_calls.awaited(self._connection.recv, -1))
-        except Exception as refusal:
+        except (Exception, Cancelled) as refusal:
             self._end(refusal)
 
     def _deliver(self, response: bytes) -> None:

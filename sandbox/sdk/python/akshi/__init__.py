@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, overload
 from akshi_values import (
     Approval,
     BadInput,
+    Cancelled,
     Charge,
     Document,
     Ended,
@@ -91,6 +92,7 @@ __all__ = [
     "Approval",
     "Assistant",
     "BadInput",
+    "Cancelled",
     "Charge",
     "Document",
     "Ended",

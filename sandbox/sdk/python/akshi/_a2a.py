@@ -6,9 +6,10 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, overload
 
-from akshi_values import Ended, Fault, Json, Message, Parts, is_file, joined
+from akshi_values import Cancelled, Ended, Fault, Json, Message, Parts, is_file, joined
 from wit_world.imports import a2a as _a2a
 
+from akshi._cleanup import wait_for_requests
 from akshi._files import _loaded, _parts, _written
 from akshi._host import (
     _TIMEOUT_MS_MAX,
@@ -75,13 +76,18 @@ class a2a:
                 "input-required" if it asked a question, and "invalid-result" if its result does not
                 match `returns`.
             TimeoutError: There was no result within `timeout` seconds. The task is cancelled.
+            Cancelled: This task was cancelled, and so was the other. If that one completes anyway,
+                its result is returned instead, and this task's next call raises.
         """
         from akshi_schema import convert
 
         shape = convert.shape_of(Any if returns is None else returns)
         timeout_ms = _TIMEOUT_MS_MAX if timeout is None else _timeout_ms(timeout)
         task_id = a2a.send(target, _request_parts(data, files))
-        return _result_of(target, task_id, a2a.wait([task_id], timeout_ms), shape)
+        results = wait_for_requests(
+            lambda timeout_ms: {target: a2a.wait([task_id], timeout_ms)}, timeout_ms, [task_id]
+        )
+        return _result_of(target, task_id, results[target], shape)
 
     @staticmethod
     def request_all(
@@ -111,7 +117,13 @@ class a2a:
         shape = convert.shape_of(Any if returns is None else returns)
         timeout_ms = _TIMEOUT_MS_MAX if timeout is None else _timeout_ms(timeout)
         parts = _request_parts(data, files)
-        sent = {}
+        sent: dict[str, str] = {}
+
+        def wait_for_all(timeout_ms: int) -> dict[str, Ended | None]:
+            # The node keeps the deadline. Timeouts from a clock here could differ in a replay.
+            runtime.call(_a2a.wait, json.dumps({"all": list(sent.values())}), timeout_ms)
+            return {target: a2a.wait([task_id], 0) for target, task_id in sent.items()}
+
         for target in answers:
             try:
                 sent[target] = a2a.send(target, parts)
@@ -119,13 +131,14 @@ class a2a:
                 if fault.code in ("capability-denied", "cancelled"):  # not about this target
                     raise
                 answers[target] = fault
-        if sent:
-            # The node keeps the deadline. Timeouts from a clock here could differ in a replay.
-            runtime.call(_a2a.wait, json.dumps({"all": list(sent.values())}), timeout_ms)
+            except Cancelled:
+                if sent:  # these may complete, and the caller will not learn of that
+                    runtime.state().cancellation.doubts.add("only some requests were sent")
+                raise
+        results = wait_for_requests(wait_for_all, timeout_ms, sent.values()) if sent else {}
         for target, task_id in sent.items():
-            ended = a2a.wait([task_id], 0)
             try:
-                answers[target] = _result_of(target, task_id, ended, shape)
+                answers[target] = _result_of(target, task_id, results[target], shape)
             except (Fault, TimeoutError) as error:
                 answers[target] = error
         return answers

@@ -11,6 +11,7 @@ from akshi_values import (
     BAD_INPUT_PREFIX,
     REJECTED_PREFIX,
     BadInput,
+    Cancelled,
     Fault,
     GiveUp,
     Message,
@@ -21,12 +22,21 @@ from akshi_values import (
 )
 from componentize_py_types import Err
 
+from akshi._cleanup import is_end_of_cleanup, joined, result_of_cleanup
 from akshi._declaration import check_declaration
 from akshi._files import _compact, _loaded, _written, files
-from akshi._host import _as_first_read, _fault, _is_library_value, _named, _plain, runtime
+from akshi._host import (
+    Cancellation,
+    _as_first_read,
+    _fault,
+    _is_library_value,
+    _named,
+    _plain,
+    runtime,
+)
 
 _SCHEMA_QUERY = '{"schemas":true}'  # the node passes this in place of a task
-_FAILURES = (BadInput, GiveUp, Fault, Err)  # any other exception is a bug
+_FAILURES = (BadInput, Cancelled, GiveUp, Fault, Err)  # any other exception is a bug
 
 
 def typed[**Parameters, ResultT](
@@ -83,7 +93,7 @@ def agent(answer: Callable[..., object]) -> type:
                 if isinstance(value, CoroutineType):
                     import asyncio
 
-                    value = asyncio.run(value)
+                    value = _unless_cleaned_up(asyncio.run, value)
                 return self.encode(value)
             except _FAILURES as failure:
                 raise Err(_why(failure)) from failure
@@ -94,12 +104,17 @@ def agent(answer: Callable[..., object]) -> type:
             runtime.state().attached.clear()
             runtime.state().suspect_replies.clear()
             runtime.state().step_counts.clear()
-            if not signature:
-                return answer(given)
-            value, *others = signature.arguments(given)
-            return answer(_as_first_read(value, signature.input_classes, "input"), *others)
+            runtime.state().cancellation = Cancellation()
+            arguments: list[object] = [given]
+            if signature:
+                value, *others = signature.arguments(given)
+                arguments = [_as_first_read(value, signature.input_classes, "input"), *others]
+            result = _unless_cleaned_up(answer, *arguments)
+            return joined(result) if isinstance(result, CoroutineType) else result
 
         def encode(self, value: object) -> str:
+            if runtime.state().cancellation.is_raised:
+                return result_of_cleanup()
             attached = runtime.state().attached
             if signature:
                 value = signature.parts(value)
@@ -108,6 +123,15 @@ def agent(answer: Callable[..., object]) -> type:
             return _written(_answered(value) + attached)
 
     return WitWorld
+
+
+def _unless_cleaned_up(function: Callable[..., object], *arguments: object) -> object:
+    try:
+        return function(*arguments)
+    except BaseException as error:
+        if not is_end_of_cleanup(error):
+            raise
+    return None
 
 
 def _why(failure: BaseException) -> str:

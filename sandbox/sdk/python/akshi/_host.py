@@ -21,6 +21,14 @@ _TIMEOUT_MS_MAX = (1 << 32) - 1
 _THREADS_MAX = 64  # matches the node's limit on concurrent calls per task
 
 
+class Cancellation:
+    """What a task and its steps know about its cancellation. See `_cleanup`."""
+
+    def __init__(self) -> None:
+        self.is_raised = False
+        self.doubts: set[str] = set()  # why the task's outcome is unknown
+
+
 class SdkState:
     """What the SDK remembers during one task."""
 
@@ -36,6 +44,7 @@ class SdkState:
         self.forgiven_faults: dict[int, object] = {}
         self.has_order = False  # an earlier run may have recorded the order of its results
         self.timeouts = 0  # that have expired; see `_activity`
+        self.cancellation = Cancellation()
 
 
 _state = SdkState(nullcontext())
@@ -81,13 +90,18 @@ class runtime:
     def call(function: Callable[..., str], *arguments: object) -> str:
         if sys.exception() is not None:
             note_call(function, *arguments)
-        try:
-            return function(*arguments)
-        except Err as refusal:
-            fault = _fault(refusal)
-            if fault.code == "capability-denied" and arguments:
-                fault = _unreadable(arguments[-1]) or fault
-            raise fault from refusal
+        while True:
+            try:
+                return function(*arguments)
+            except Err as refusal:
+                from akshi._cleanup import ask_to_repeat, notice_in
+
+                fault = _fault(refusal)
+                if fault.code == "capability-denied" and arguments:
+                    fault = _unreadable(arguments[-1]) or fault
+                if (refused := notice_in(fault)) is None:
+                    raise fault from refusal
+            ask_to_repeat(refused)
 
     @staticmethod
     async def awaited[ResultT](call: Callable[[], ResultT]) -> ResultT:

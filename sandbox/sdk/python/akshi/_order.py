@@ -31,7 +31,7 @@ from functools import partial
 from types import TracebackType
 from typing import Self
 
-from akshi_values import Fault
+from akshi_values import Cancelled, Fault
 from wit_world.imports import http_fetch as _http_fetch
 
 from akshi._activity import busy_at, has_callbacks, has_timeout
@@ -347,7 +347,7 @@ class OrderedTurn(Turn):
     def _has_ended(self, error: BaseException | None) -> bool:
         """Return whether the call has an outcome. Any other `BaseException` ends the whole run."""
         self.is_cancelled |= isinstance(error, asyncio.CancelledError)
-        return isinstance(error, Exception | asyncio.CancelledError | None)
+        return isinstance(error, Exception | Cancelled | asyncio.CancelledError | None)
 
     def _pauses(self, *, is_ending: bool) -> Iterator[float]:
         ask = self._order.pause_before_ending if is_ending else self._order.pause_before_running

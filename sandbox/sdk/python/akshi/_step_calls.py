@@ -19,15 +19,18 @@ from akshi_values import Fault, Parts
 from wit_world.imports import filesystem as _filesystem
 from wit_world.imports import http_fetch as _http_fetch
 from wit_world.imports import journal as _journal
+from wit_world.imports import mcp as _mcp
+from wit_world.imports import spend as _spend
 from wit_world.imports import task as _task
 
+from akshi._cleanup import _CLEAN_UP
 from akshi._files import _READER
 from akshi._host import _current_try, runtime
 from akshi._http import _BLOBS, _JOURNALS
 
 PASSING_CODES = ("unavailable", "unknown", "rate-limited")  # any other fault is a refusal
 _STAGING_URLS = tuple(f"{_JOURNALS}/{path}" for path in ("append", "file-append", "record-update"))
-_LOCAL_URLS = (f"{_JOURNALS}/", f"{_BLOBS}/", f"{_READER}/")
+_LOCAL_URLS = (f"{_JOURNALS}/", f"{_BLOBS}/", f"{_READER}/", _CLEAN_UP)
 _HARMLESS = (
     *(_task.progress, _task.is_cancelled, _task.log, _task.now, _task.random, _task.wait),
     *(_task.get, _task.history, _task.write),
@@ -49,6 +52,8 @@ class TryCalls:
 
     Attributes:
         attached: The files that it has added to the task's result.
+        has_acted: A call other than a GET may have had an effect.
+        has_changed: One of those is neither a subtask nor a prompt.
         has_missed: A request could not be sent, as when its connection was refused.
         is_refused: The node or a person has refused a call.
         unknown: The refusals with the code "unknown", by their `id`.
@@ -59,7 +64,8 @@ class TryCalls:
         self.has_missed = False
         self.is_refused = False
         self.unknown: dict[int, object] = {}
-        self._has_acted = False
+        self.has_acted = False
+        self.has_changed = False
         self._has_lost_answer = False
         self._unanswered: set[tuple[object, ...]] = set()  # of the calls that may act
         self._staged: dict[int, str] = {}  # the results of such calls, by their `id`
@@ -71,7 +77,7 @@ class TryCalls:
     @property
     def never_connected(self) -> bool:
         """Whether a request could not be sent, and no call may have had an effect."""
-        return self.has_missed and not (self._has_acted or self.is_in_doubt)
+        return self.has_missed and not (self.has_acted or self.is_in_doubt)
 
     def staged_digests(self) -> list[str]:
         """Return the names by which the node knows the try's staged writes."""
@@ -100,7 +106,8 @@ class TryCalls:
             self._note_fault(kind, fault)
             raise
         self._unanswered.discard(arguments)
-        self._has_acted |= may_act
+        self.has_acted |= may_act
+        self.has_changed |= kind is _Kind.POST or function in (_mcp.call_tool, _spend.charge)
         if kind is _Kind.STAGED:
             self._staged[id(answer)] = answer
         return answer

@@ -18,6 +18,7 @@ from akshi_values import BadInput, Fault, GiveUp, Json, Rejected, StepFailed
 from wit_world.imports import http_fetch as _http_fetch
 
 from akshi._bugs import note_act
+from akshi._cleanup import refuse_step
 from akshi._host import SdkState, Turn, _base64, _is_in_step, _turn, runtime
 from akshi._sleep import sleep, sleep_async
 from akshi._step_classes import check_return_type
@@ -172,6 +173,7 @@ class _Step:
 
     def begin(self) -> None:
         if runtime.as_step is None:
+            refuse_step()
             return
         found = _call("begin-step", self._key + self.tries.terms)
         self.tries.note_answer(found)

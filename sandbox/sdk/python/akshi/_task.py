@@ -48,7 +48,7 @@ class task:
 
     @staticmethod
     def is_cancelled() -> bool:
-        """Return whether the task has been cancelled."""
+        """Return whether the task has been cancelled. See also `Cancelled`."""
         return runtime.call(_task.is_cancelled) == "true"
 
     @staticmethod
