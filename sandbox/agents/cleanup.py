@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from sandbox.capabilities.a2a import RelayQuestion, SendTask, WaitForTasks
-from sandbox.capabilities.base import LONG_WAIT_MS, Effect
+from sandbox.capabilities.base import LONG_WAIT_MS, Effect, Unreadable
 from sandbox.capabilities.cleanup import Place
 from sandbox.capabilities.conversation import AskSender
 from sandbox.capabilities.durable_steps import BeginStep
@@ -193,7 +193,7 @@ class Cleanup:
         request = call.request
         steps = self._context.steps
         is_notice = isinstance(answer, Fault) and answer.why.endswith(NOTICE.format(call.number))
-        if steps.open and request.call.is_irreversible and not is_notice:
+        if steps.open and _is_irreversible(request) and not is_notice:
             self._changing_steps.add(steps.step_of(call.number))
         if not self.is_due:
             return
@@ -228,7 +228,7 @@ class Cleanup:
         if found is None:
             raise ActFailed(FaultCode.INVALID, f"call {refused} was not refused for a cancellation")
         request = found.request
-        if place == Place.OTHER or (found.was_sent and request.call.is_irreversible):
+        if place == Place.OTHER or (found.was_sent and _is_irreversible(request)):
             return Verdict.RAISE
         if place == Place.RESULT:
             return Verdict.RESULT if isinstance(request.call, WaitForTasks) else Verdict.RAISE
@@ -326,8 +326,12 @@ def _acts_or_waits(request: Request) -> bool:
     )
 
 
+def _is_irreversible(request: Request) -> bool:
+    return not isinstance(request.call, Unreadable) and request.call.is_irreversible
+
+
 def _may_change(request: Request) -> bool:
-    return request.call.is_irreversible or request.function.name.startswith(_STARTS_WORK)
+    return _is_irreversible(request) or request.function.name.startswith(_STARTS_WORK)
 
 
 def _asks_sender(request: Request) -> bool:

@@ -74,6 +74,12 @@ async def test_task_that_is_not_cancelled_gets_no_verdict():
     assert (await run.verdict(notice(0), "finally")).code is FaultCode.INVALID
 
 
+@pytest.mark.parametrize("is_due", [False, True])
+async def test_malformed_request_is_refused(is_due):
+    answer = await Run(is_due=is_due).call("http-fetch.fetch", "{}")
+    assert answer.code is (FaultCode.CANCELLED if is_due else FaultCode.INVALID)
+
+
 async def test_verdict_grants_no_permission():
     run = Run(peers_allowed=())
     assert await run.ask(SEND, "finally") == "cleanup"
