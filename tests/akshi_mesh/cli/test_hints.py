@@ -584,6 +584,7 @@ ELSEWHERE = {  # other tests run these as printed
     "task remove X --conversation X --yes": "tests/promises/test_forgetting.py",
     "agents add assistant --instructions TEXT": "tests/promises/test_builtin_assistant.py",
     "agents allow X a2a:X": "tests/promises/test_builtin_assistant.py",
+    "task resume --agent X": "tests/stories/test_paused_tasks.py",
     "task resume --all": "tests/promises/test_graceful_shutdown.py",
     "testnet up 3": "tests/readme.py",
     "agents test": "tests/howto/test_onboard.py",

@@ -9,7 +9,16 @@ import pytest
 import trio
 
 from sandbox.errors import Fault, FaultCode, InvalidAgent, WorkerLost
-from sandbox.hostcall import Answer, AttemptLimits, Call, Faulted, FaultKind, GuestReturned, Run
+from sandbox.hostcall import (
+    UNNUMBERED,
+    Answer,
+    AttemptLimits,
+    Call,
+    Faulted,
+    FaultKind,
+    GuestReturned,
+    Run,
+)
 from sandbox.kernel import libc
 from sandbox.runtimes.memfile import Memfile
 from sandbox.runtimes.wasm.runtime import start_worker
@@ -53,8 +62,8 @@ async def test_a_jailed_guest_calls_the_host_and_answers(zygote: Zygote, compile
         for number_of_task in range(3):
             await worker.send(Run(LIMITS, f"tälk {number_of_task}"))
             call = await worker.receive()
-            assert call == Call.of_guest(0, "task.progress", (f"tälk {number_of_task}",))
-            await worker.send(Answer(0, "heard"))
+            assert call == Call.of_guest(UNNUMBERED, "task.progress", (f"tälk {number_of_task}",))
+            await worker.send(Answer(UNNUMBERED, "heard"))
             done = await worker.receive()
             assert isinstance(done, GuestReturned)
             assert (done.ok, done.text) == (True, "heard")
@@ -68,7 +77,7 @@ async def test_host_fault_is_returned_to_the_guest_without_killing_it(
         for code in FaultCode:
             await worker.send(Run(LIMITS, "x"))
             await worker.receive()
-            await worker.send(Answer(0, Fault(code, f"why {code}")))
+            await worker.send(Answer(UNNUMBERED, Fault(code, f"why {code}")))
             done = await worker.receive()
             assert isinstance(done, GuestReturned)
             assert (done.ok, done.text) == (False, f"why {code}")
