@@ -39,6 +39,7 @@ def test_answer_that_crosses_a_shutdown_still_fails_if_it_skipped_a_step():
     context = session.attempt.context
     context.is_cancelled = context.agent.uses_runner = False
     context.steps = Mock(has_skipped=True, has_crashed=False)
+    session.attempt.pausing.is_trying = False
     guard = DataGuard(Mock(), Mock(), mounts=())
     assert trio.run(guard.outcome, session, Mock()).code == "nondeterministic"
 
