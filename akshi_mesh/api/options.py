@@ -77,6 +77,7 @@ CAPS = Option(
         "http_fetch:HOST. Can be repeated."
     ),
 )
+INHERIT = Option(help="Give it the agents' rules and the models that name a removed peer.")
 
 
 def budget_option(help: str) -> Option:

@@ -327,7 +327,8 @@ class AsyncRecords[T]:
             wait: If false, end after the changes that the node has now.
 
         Raises:
-            PositionLost: The node does not know the position, for example after a restore.
+            PositionLost: The node does not know the position, for example after a restore or
+                `journal remove`.
         """
         passed = operations.watch.bind(self.journal, after=after, wait=wait)
         batches: EventStream[Any] = EventStream(self._requests, operations.watch, passed)

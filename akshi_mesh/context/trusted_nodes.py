@@ -93,6 +93,9 @@ class TrustedNodes(Protocol):
     def former_peers(self) -> Mapping[bytes, str]:
         """Return a label, or "", for each node that was removed from the trust file."""
 
+    def refuse_inherited_rules(self, name: str | None, who: str = "") -> None:
+        """Raise BadRequest if the DID `who` would get the rules for a removed peer's name."""
+
     def find(self, who: str) -> bytes:
         """Return the public key of the node whose DID or name is `who`, or raise `NotFound`."""
 

@@ -76,7 +76,7 @@ def footprint(home: Home, config: Path | None, *, delete_data: bool) -> list[Foo
 
 def containers(home: Home) -> list[Path]:
     """Return the directories that `uninstall` removes once they are empty, innermost first."""
-    from akshi_mesh.features.mcp.adding.steps import servers_folder
+    from akshi_mesh.process.server_folders import servers_folder
 
     servers = servers_folder()
     shared = [folder_of(home, "").parent, servers / "packages", servers / "data", servers]
@@ -93,7 +93,7 @@ def _program_files(folder: Path, kind: str, *, delete_data: bool) -> dict[Path, 
 
 
 def _mcp_files(home: Home, config: Path, *, delete_data: bool) -> dict[Path, str]:
-    from akshi_mesh.features.mcp.adding.steps import server_data_folder, servers_folder
+    from akshi_mesh.process.server_folders import server_data_folder, servers_folder
 
     config_text, agents = _read_config(config)
     kinds: dict[Path, str] = {}

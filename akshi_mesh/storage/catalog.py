@@ -102,22 +102,22 @@ NEVER: Final = "Never"
 
 _SENDERS: Final = Kept("The sender's own copies stay until `task remove`.")
 _WITH_TASKS: Final = Kept("Their text is erased, and the rest expires with the task.")
-_NOT_PURGED: Final = Kept("A purge does not delete them.")
 
 CATALOG: Final = {
     # --- agents -----------------------------------------------------------------------------------
     "agent_cards": Table(
-        AGENT, "The card that its server last offered", text=UNTIL_PURGE, purge=_NOT_PURGED
+        AGENT, "The card that its server last offered", text=UNTIL_PURGE, purge=DELETED
     ),
-    "agent_codes": Table(AGENT, "The version of its code that last ran", purge=_NOT_PURGED),
-    "agent_features": Table(AGENT, "The WebAssembly features of its component", purge=_NOT_PURGED),
+    "agent_codes": Table(AGENT, "The version of its code that last ran", purge=DELETED),
+    "agent_features": Table(AGENT, "The WebAssembly features of its component", purge=DELETED),
     "agent_log_lines": Table(AGENT, "The lines of `agents logs`", text=WITH_TASK, purge=DELETED),
-    "agent_modules": Table(
-        AGENT, "The code that you approved", PERMITS | FORBIDS, purge=_NOT_PURGED
-    ),
-    "agent_paths": Table(AGENT, "The path that it last ran from", purge=_NOT_PURGED),
+    "agent_modules": Table(AGENT, "The code that you approved", PERMITS | FORBIDS, purge=DELETED),
+    "agent_paths": Table(AGENT, "The path that it last ran from", purge=DELETED),
     "agent_records": Table(
-        AGENT, "Its deployer, versions, stop and `agents deny`", PERMITS | FORBIDS, purge=DELETED
+        AGENT,
+        "Its deployer, versions, `agents deny`, and a mark of its purge",
+        PERMITS | FORBIDS,
+        purge=DELETED,
     ),
     "code_grants": Table(
         AGENT,
@@ -128,12 +128,12 @@ CATALOG: Final = {
     "deploy_releases": Table(AGENT, "The releases that this node has deployed"),
     "deploy_tags": Table(AGENT, "The tags that a deployment follows"),
     "deploy_targets": Table(AGENT, "The state of a deployment on each node"),
-    "mcp_logins": Table(AGENT, "The OAuth client of each MCP login", PERMITS, purge=_NOT_PURGED),
+    "mcp_logins": Table(AGENT, "The OAuth client of each MCP login", PERMITS, purge=DELETED),
     "mcp_pins": Table(
-        AGENT, "The approved definition of each MCP tool", PERMITS | FORBIDS, purge=_NOT_PURGED
+        AGENT, "The approved definition of each MCP tool", PERMITS | FORBIDS, purge=DELETED
     ),
     "mcp_reads": Table(
-        AGENT, "The MCP tools that you confirmed as read-only", PERMITS, purge=_NOT_PURGED
+        AGENT, "The MCP tools that you confirmed as read-only", PERMITS, purge=DELETED
     ),
     "memory_facts": Table(AGENT, "Remembered facts", text="`memory remove`", purge=BY_FEATURE),
     "recall_purges": Table(
@@ -142,11 +142,11 @@ CATALOG: Final = {
         purge=Kept("They hide the conversations that such a purge left behind."),
     ),
     "spend_accounts": Table(AGENT, "The balances of the built-in ledger", QUOTA),
-    "spend_challenges": Table(AGENT, "The payment requests of servers", PERMITS, purge=_NOT_PURGED),
+    "spend_challenges": Table(AGENT, "The payment requests of servers", PERMITS, purge=DELETED),
     "spend_counts": Table(AGENT, "What each budget has spent on each day", FORBIDS),
     "spend_ledger": Table(AGENT, "The payments of the built-in ledger", text=WITH_AGE),
     "spend_proofs": Table(
-        AGENT, "The proofs of payment that it may present", PERMITS, purge=_NOT_PURGED
+        AGENT, "The proofs of payment that it may present", PERMITS, purge=DELETED
     ),
     "spend_reservations": Table(
         AGENT,
@@ -157,10 +157,8 @@ CATALOG: Final = {
     "store_labels": Table(
         AGENT, "The labels of its journal, database and servers", FORBIDS, purge=BY_FEATURE
     ),
-    "task_events": Table(
-        AGENT, "Events that no task has taken yet", text=WITH_TASK, purge=_NOT_PURGED
-    ),
-    "tasks_turn": Table(AGENT, "Its last task that read its stored data", purge=_NOT_PURGED),
+    "task_events": Table(AGENT, "Events that no task has taken yet", text=WITH_TASK, purge=DELETED),
+    "tasks_turn": Table(AGENT, "Its last task that read its stored data", purge=DELETED),
     # --- channels ---------------------------------------------------------------------------------
     "channel_inbox": Table(
         CHANNEL, "Received chat messages that are not handled yet", text=WHEN_DONE

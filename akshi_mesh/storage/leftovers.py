@@ -34,16 +34,21 @@ _OF_JOURNAL: Final = {
     "record_use": Kept("Peers may still have the records, so `keep` stays without effect."),
 }
 _LEFTOVERS: Final[dict[Owner, dict[str, Kept]]] = {
-    AGENT: _OF_JOURNAL,
+    AGENT: {
+        "agent_records": Kept("One row marks the name as purged, so that a purge can be repeated."),
+        **_OF_JOURNAL,
+    },
     CLIENT: {
         "client_entries": Kept("Its entries count toward the quota of that name while they exist."),
         "journal_entries": Kept("Its entries are signed, and name it."),
+        "tasks_sent": Kept("A new client cannot reuse the IDs of its tasks or conversations."),
         "task_traces": Kept("Its tasks become yours, and their recordings expire with them."),
     },
     JOURNAL: {
         **_OF_JOURNAL,
         "erasures": Kept("Erased records stay erased, so their IDs are kept."),
         "retired_records": Kept("Erased records stay erased, so their IDs are kept."),
+        "journal_records": Kept("An ID stays if you edited it with a rank ahead of the clock."),
         "idempotency_keys": Kept("A repeated write is not made again, since peers may have it."),
     },
     PEER: {

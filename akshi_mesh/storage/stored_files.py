@@ -89,7 +89,7 @@ IN_HOME: Final = {
 OUTSIDE: Final = {
     "../.HOME-environments": Stored(AGENT, "The code and libraries of Python in tier 2", _UNUSED),
     "~/.local/share/akshi-agents": Stored(AGENT, "Installed coding agents", _PURGE),
-    "~/.local/share/akshi-mcp/data": Stored(AGENT, "Each MCP server's data", _BY_HAND),
+    "~/.local/share/akshi-mcp/data": Stored(AGENT, "Each MCP server's data", _PURGE),
     "~/.local/share/akshi-mcp/packages": Stored(
         AGENT, "Installed MCP servers", f"`mcp remove` or {_UNINSTALL}"
     ),

@@ -5,6 +5,7 @@ import hashlib
 from sync.errors import UnknownPosition
 from sync.journal.feed import Position
 from sync.journal.tables.arrivals import RUN_BYTES
+from sync.record_tables import SALT_ROW
 from sync.records.index import RecordIndex
 
 
@@ -17,14 +18,17 @@ def issue_position(index: RecordIndex, run: bytes) -> Position:
     """Return the position after the last change. Flush the transaction before giving it out.
 
     A restore or a power cut makes the node number other changes alike, so a position also names a
-    run of the node that has reached its number.
+    run of the node that has reached its number. `journal remove` does the same within a run, and
+    leaves a salt that gives the run a new name.
     """
     database = index.database
     last = last_change(index)
     sql = "SELECT run FROM journal_record_runs WHERE journal = ? AND last = ?"
     issuer = database.value(sql, (index.journal, last)) if last else b""
     if issuer is None:
-        issuer = hashlib.sha256(b"records" + run + index.journal.encode()).digest()[:RUN_BYTES]
+        salt = database.value(sql, (index.journal, SALT_ROW)) or b""
+        named = b"records" + run + salt + index.journal.encode()
+        issuer = hashlib.sha256(named).digest()[:RUN_BYTES]
         sql = "REPLACE INTO journal_record_runs VALUES (?, ?, ?)"
         database.execute(sql, (index.journal, issuer, last))
     return Position(issuer, last)
@@ -36,7 +40,10 @@ def check_position(index: RecordIndex, text: str) -> Position:
     sql = "SELECT 1 FROM journal_record_runs WHERE journal = ? AND run = ? AND last >= ?"
     if position and (not text or index.database.value(sql, (index.journal, *position))):
         return position
-    why = "it is not a position of these records, or this node was restored or repaired since"
+    why = (
+        "it is not a position of these records, or this node was restored or repaired since, "
+        "or the journal was removed"
+    )
     error = UnknownPosition(index.journal, text, why, is_malformed=position is None)
     error.hint = "discard your copy of the records, and watch them from the start"
     raise error

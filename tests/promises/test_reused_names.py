@@ -11,12 +11,13 @@ from contextlib import closing
 
 import pytest
 
+from akshi_mesh.api.errors import Denied, PositionLost
 from akshi_mesh.client import connect
 from akshi_mesh.features.client import operations as clients
 from akshi_mesh.features.mcp import operations as mcp
-from akshi_mesh.features.mcp.adding.steps import server_data_folder
 from akshi_mesh.features.records import operations as records
 from akshi_mesh.features.secrets import operations as vault
+from akshi_mesh.process.server_folders import server_data_folder
 from akshi_mesh.storage.catalog import AGENT, CATALOG, CLIENT, JOURNAL, PEER, SCHEDULE, SECRET
 from akshi_mesh.storage.leftovers import leftovers
 from akshi_mesh.storage.stored_files import IN_HOME
@@ -142,7 +143,6 @@ def secrets_of(node, name):
     return {secret.name for secret in call(node, vault.list_) if name in secret.name}
 
 
-@pytest.mark.xfail(reason="the MCP login stays", strict=True)
 @pytest.mark.parametrize("is_removed_first", [False, True])
 def test_purged_agent(node, silent_url, is_removed_first):
     name, text, theirs = unique(), unique(), unique()
@@ -173,7 +173,6 @@ def test_purged_agent(node, silent_url, is_removed_first):
     assert call(node, mcp.begin_login, name, "tools").client is None
 
 
-@pytest.mark.xfail(reason="the record IDs stay", strict=True)
 def test_removed_journal(node):
     name, record, text = unique(), unique(), unique()
     for number in range(3):
@@ -190,10 +189,10 @@ def test_removed_journal(node):
         call(node, records.update, name, f"new-{number}", {"note": "new"})
     assert len(notes.find(order_by="note")) == 5
     assert len(list(notes.watch(wait=False))) == 5
-    assert node.type("records", "watch", name, "--no-wait", "--after", str(position)).code
+    with pytest.raises(PositionLost):
+        list(notes.watch(after=position, wait=False))
 
 
-@pytest.mark.xfail(reason="the idempotency keys stay", strict=True)
 def test_removed_client(node):
     name = unique()
 
@@ -215,28 +214,37 @@ def test_removed_client(node):
 
     with add_client() as client:
         assert append(client, "second") != first
-        client.send("self/helper", "Good morning", message_id="order-1").result()
+        with pytest.raises(Denied, match="an earlier token"):  # it never gets the old result
+            client.send("self/helper", "Hello", message_id="order-1")
 
 
-@pytest.mark.xfail(reason="the agents' rules are inherited", strict=True)
 def test_removed_peer(node):
     name = unique()
     old, new = (str(SigningKey(secrets.token_bytes(32)).did) for _ in range(2))
     node.must("trust", "add", old, "--name", name, "--allow", "a2a:helper")
-    caller = world.agent("caller", node.home.parent / "helper.py", peers=[f"{name}/clerk"])
-    configure(node, caller)
+    caller = world.agent(
+        "caller", node.home.parent / "helper.py", capabilities=["a2a"], peers=[f"{name}/clerk"]
+    )
+    route = f'[[router.routes]]\nname = "far"\nprovider = "openai"\nmodel = "m"\nnode = "{name}"\n'
+    configure(node, caller + route)
     removal = node.must("trust", "remove", name)
-    assert f"akshi-node agents deny caller a2a:{name}/clerk" in removal.err
+    assert f"agents deny caller a2a:{name}/clerk" in removal.err
+    assert "models remove far" in removal.err
     assert_only_leftovers(node, PEER, name)
 
     for command in (("trust", "add", new), ("invite",)):
         refusal = node.type(*command, "--name", name)
         assert refusal.code
         assert f"{name}/clerk" in refusal.err
+    node.must("invite", "--name", name, "--inherit")
     node.must("trust", "add", old, "--name", name)
     node.must("trust", "remove", name)
     node.must("trust", "add", new, "--name", name, "--inherit")
     assert node.must("trust", "show", name, "--json").objects[0]["allow"] == []
+    node.must("agents", "deny", "caller", f"a2a:{name}/clerk")
+    node.must("models", "remove", "far")
+    assert "refers" not in node.must("trust", "remove", new).err
+    node.must("trust", "add", old, "--name", name)
 
 
 def test_removed_schedule(node):

@@ -522,7 +522,7 @@ def remove(
         Option(
             "--purge",
             help="Also delete its database, memory, history, schedules, journal, secrets,"
-            " packages and workspaces.",
+            " packages, workspaces, and its MCP servers' logins and data.",
         ),
     ] = False,
     to: ToOption = None,

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Final, Literal
 
 import click
 
-from akshi_mesh.api.options import budget_option
+from akshi_mesh.api.options import INHERIT, budget_option
 from akshi_mesh.cli import init, output
 from akshi_mesh.cli.background_node import POLL_S, start_node
 from akshi_mesh.cli.derived import operation_command
@@ -122,6 +122,7 @@ def invite(
     read_only: ReadOnly = None,
     all_writers: RelaysWriters = False,
     equal: Equal = False,
+    inherit: Annotated[bool, INHERIT] = False,
 ) -> None:
     """Print a single-use invitation. After a join, both nodes trust each other.
 
@@ -151,6 +152,7 @@ def invite(
         read_only=tuple(read_only or ()),
         all_writers=all_writers,
         equal=equal,
+        inherit=inherit,
     )
     if lan or (own_device and not session.as_json and any(map(_is_on_lan, made.addresses))):
         offer_lan(session, is_agreed=lan)
@@ -244,6 +246,7 @@ def join(
     allow_erase: AllowErase = False,
     equal: Equal = False,
     own_writers: OwnWriters = False,
+    inherit: Annotated[bool, INHERIT] = False,
 ) -> None:
     """Join your devices, a node or a fleet with an invitation.
 
@@ -283,7 +286,7 @@ def join(
             "--start needs a fleet invitation, and --accept needs a fleet or device invitation"
         )
     options = {"all_writers": all_writers, "files": files, "allow_erase": allow_erase}
-    options |= {"equal": equal, "own_writers": own_writers}
+    options |= {"equal": equal, "own_writers": own_writers, "inherit": inherit}
     _join_node(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan, options=options)
 
 

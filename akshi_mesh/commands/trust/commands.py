@@ -15,7 +15,7 @@ from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import UsageError
+from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.trust import operations
 from akshi_mesh.features.trust.operations import TrustedInfo
@@ -254,11 +254,19 @@ def remove(
     done = session.call(operations.remove, who, right=right, tag=tag, cap=cap, approves=approves)
     if part is None:
         session.answer({"removed": who}, text=f"no longer trusted: {who}")
+        _note_rules(session, who)
     else:
         session.answer({"removed": part, "from": who}, text=f"{who}: {done['note']}")
     from akshi_mesh.commands.devices.notes import note_restricted
 
     note_restricted(session, who)
+
+
+def _note_rules(session: Session, who: str) -> None:
+    with suppress(OperatorError):  # the removal stands, even if runtime.toml cannot be read
+        for rule in session.call(operations.rules, who):
+            output.note(f"still refers to its name: {rule.what}")
+            output.hint(rule.command)
 
 
 def revoked(

@@ -107,6 +107,7 @@ from akshi_mesh.features.agents.api.permissions import (
 from akshi_mesh.features.agents.api.removal import (
     AgentReference,
     RemovedAgent,
+    has_existed,
     purge,
     references,
     remove,
@@ -172,6 +173,7 @@ __all__ = [
     "develop",
     "download",
     "forget",
+    "has_existed",
     "install_libraries",
     "label_for_secret",
     "labels",

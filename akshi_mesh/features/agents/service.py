@@ -267,11 +267,14 @@ class ApprovedComponents:
 
         records.settle(specs, approve)
 
-    def was_another(self, agent: str, path: str) -> bool:
-        """Return whether the last agent with this name ran from a path other than `path`."""
-        last = self._path(agent)
-        if last is None:
-            return self.approved(agent) is not None
+    def was_another(self, agent: str, path: str, *, purged_path: str | None) -> bool:
+        """Return whether the last agent with this name ran from a path other than `path`.
+
+        A purge keeps shared secrets and journals, so a purged agent counts too.
+        """
+        last = self._path(agent) or purged_path
+        if not last:
+            return last is not None or self.approved(agent) is not None
         return with_stable_paths(last) != with_stable_paths(path)
 
     def _path(self, agent: str) -> str | None:
@@ -364,12 +367,15 @@ class StoppedAgents:
         assert self.files is not None
         assert self.conversations is not None
         found = self.files.purge(name)
-        with self.components.database.transaction(fsync=True):
-            purge_agent(self.components.database, name)
-        label_store = LabelStore(self.components.database)
+        database = self.components.database
+        path = _last_path(database, name) or self.local.records.purged_path(name) or ""
+        with database.transaction(fsync=True):
+            purge_agent(database, name)
+            self.local.records.set_purged(name, path)
+        label_store = LabelStore(database)
         label_store.keep_for_others(name, self.local.last_config().agents)
         label_store.purge(name)
-        await erase_history(self.components.database, self.conversations, name)
+        await erase_history(database, self.conversations, name)
         return found
 
     async def approve(self, name: str, cid: str) -> None:

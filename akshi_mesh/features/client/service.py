@@ -34,6 +34,7 @@ from sandbox.rules.budget import Money, SpendPolicy
 from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import read_scope
 from sync.journal.entry import check_name
+from sync.journal.tables.writes import forget_keys_of
 from sync.storage.database import Database
 
 _CLIENTS = """
@@ -453,6 +454,7 @@ class ClientService:
             self._database.execute("DELETE FROM clients WHERE name = ?", (name,))
             self._store_images(name, gets_them=True)
             self._store_links(name, gets_them=True)
+            forget_keys_of(self._database, name)
         self._cancel_tasks(name)
         return f"removed: the token of {name} no longer works"
 

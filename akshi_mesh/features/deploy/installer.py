@@ -375,7 +375,7 @@ class OrderInstaller:
 
         Return an empty list if that agent currently exists, or never existed.
         """
-        if agent in self.node.agents or not await self.node.call(agents.approved, agent):
+        if agent in self.node.agents or not await self.node.call(agents.has_existed, agent):
             return []
         return [ref.what for ref in await self.node.call(agents.references, agent, purge=True)]
 

@@ -98,13 +98,15 @@ async def make(
     read_only: Sequence[str] = (),
     all_writers: bool = False,
     equal: bool = False,
+    inherit: bool = False,
 ) -> NewInvitation:
     """Create a single-use invitation that grants these permissions.
 
     With `approves`, the invited node can answer approval requests for the owner. `group` is the DID
     of the device group that it is asked to join; see `devices_add`. The node may only read the
     journals in `read_only`. With `all_writers`, it may relay anyone's entries in those in `allow`.
-    It follows this node in each journal that is new to it, unless `equal` is set.
+    It follows this node in each journal that is new to it, unless `equal` is set. With `inherit`,
+    it gets the rules that name a removed peer `name`.
     """
     await invite.wait_for_new_brokers()
     return invite.make(
@@ -120,6 +122,7 @@ async def make(
         read_only=read_only,
         all_writers=all_writers,
         equal=equal,
+        inherit=inherit,
     )
 
 
@@ -144,6 +147,7 @@ async def join(
     allow_erase: bool = False,
     equal: bool = False,
     own_writers: bool = False,
+    inherit: bool = False,
 ) -> Joined:
     """Join the node that created the invitation `line`, so that both trust each other.
 
@@ -165,6 +169,7 @@ async def join(
         allow_erase=allow_erase,
         equal=equal,
         own_writers=own_writers,
+        inherit=inherit,
     )
 
 

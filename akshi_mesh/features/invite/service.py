@@ -286,6 +286,7 @@ class InviteService:
         read_only: Sequence[str] = (),
         all_writers: bool = False,
         equal: bool = False,
+        inherit: bool = False,
     ) -> NewInvitation:
         """Create an invitation, storing only its public key.
 
@@ -314,6 +315,8 @@ class InviteService:
         secret = self.draw(INVITATION_SECRET_BYTES)
         key = invitation_key(secret).public_key
         self.trust.store.add(key, petname=name, rights=granted, caps=scope.caps)  # a dry run
+        if not (inherit or group):  # a new own device is meant to take its predecessor's place
+            self.trust.refuse_inherited_rules(name)
         self._make_room(now_ms)
         self._note("invitation-made", None, key, rights=granted)
         given = filter(None, (*scope.caps, scope.spend, approves and APPROVES, equal and EQUAL))
@@ -384,6 +387,7 @@ class InviteService:
         allow_erase: bool = False,
         equal: bool = False,
         own_writers: bool = False,
+        inherit: bool = False,
     ) -> Joined:
         """Use the invitation `line` to pair with the node that created it, and trust that node.
 
@@ -411,6 +415,8 @@ class InviteService:
         # A dry run: refuse a bad name or right before the invitation is used up.
         store.add(peer, petname=name, rights=journals)
         self._check_known(peer, name)
+        if not (inherit or invitation.group):
+            self.trust.refuse_inherited_rules(name, str(Did(peer)))
         if files:
             await self._set_files(exact, files)
         offered = () if direct else invitation.brokers

@@ -22,6 +22,7 @@ from sync.journal.retention import LOGS_MAX
 from sync.journal.tables.lookups import last_hole_id, logs_with_holes
 from sync.journal.tables.rows import Log
 from sync.journal.view import JournalView
+from sync.record_tables import forget_removed
 
 log = structlog.get_logger()
 
@@ -256,18 +257,20 @@ class JournalTrimmer:
             sizes |= page
             await trio.lowlevel.checkpoint()
         total = 0
-        has_copies = True
+        has_copies = has_records = True
 
         def drop_batch() -> int:
-            nonlocal has_copies
+            nonlocal has_copies, has_records
             self._set_dropped(journal, is_dropped=True)
             count = self.mesh.journals.retention.drop(journal, sizes)
             has_copies = self.mesh.journals.consumers.aside.erase_journal(journal)
+            if not sizes:
+                has_records = forget_removed(self._db, journal, self.clock().wall_ms)
             for listener in self.on_drop:
                 listener(journal)
             return count
 
-        while sizes or has_copies:
+        while sizes or has_copies or has_records:
             total += self._step(drop_batch)
             await trio.sleep(PAUSE_S)
         log.info("journal.dropped", journal=journal, entries=total)

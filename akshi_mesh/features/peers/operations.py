@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Final, Literal
 
 from akshi_mesh.api.operation import Operations
-from akshi_mesh.api.options import ALLOW
+from akshi_mesh.api.options import ALLOW, INHERIT
 from akshi_mesh.api.shapes import Done
 
 if TYPE_CHECKING:
@@ -118,12 +118,13 @@ async def accept(
     *,
     name: Annotated[str | None, "Name for the node."] = None,
     allow: Annotated[Sequence[str], ALLOW] = (),
+    inherit: Annotated[bool, INHERIT] = False,
 ) -> AcceptedPeer:
     """Trust a node that wants to connect.
 
     Example: akshi-node peers accept 4GqeyvT7mK --name carol
     """
-    return peers.accept(who, name=name, allow=allow)
+    return peers.accept(who, name=name, allow=allow, inherit=inherit)
 
 
 @operations.changes()

@@ -130,7 +130,9 @@ class PeersService:
             nodes = "1 unknown node wants" if count == 1 else f"{count} unknown nodes want"
             yield f"{nodes} to connect: akshi-node peers pending"
 
-    def accept(self, who: str, *, name: str | None, allow: Sequence[str]) -> AcceptedPeer:
+    def accept(
+        self, who: str, *, name: str | None, allow: Sequence[str], inherit: bool = False
+    ) -> AcceptedPeer:
         """Trust a node that has tried to connect. `who` is its DID, or the end of its DID.
 
         Raises:
@@ -139,6 +141,8 @@ class PeersService:
             IdentityError: the name is taken, or a permission is malformed; nothing was changed.
         """
         peer = self._find(who)
+        if not inherit:
+            self.trust.refuse_inherited_rules(name, str(Did(peer)))
         self.trust.add(str(Did(peer)), name=name, allow=allow)  # `changed` removes its row
         trusted = self.trust.store.get(peer)
         assert trusted is not None, "it was added"

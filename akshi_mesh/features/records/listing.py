@@ -31,7 +31,7 @@ from sync.records.keys import indexes_of
 from sync.records.lists import check_syntax, listed_place
 from sync.records.lookups import last_record_number
 from sync.records.planner import QueryPlanner
-from sync.records.positions import last_change
+from sync.records.positions import check_position, last_change
 from sync.records.shown import shown_id
 
 if TYPE_CHECKING:
@@ -193,6 +193,8 @@ class RecordLists:
     ) -> ListedPage:
         numbers = cursor.numbers
         assert numbers is not None, "it is a catch-up cursor"
+        if cursor.change:
+            check_position(index, cursor.position)
         read = partial(QueryPlanner.changed, since=cursor.change, numbers=numbers, limit=limit + 1)
         rows = await self._queries.ask(query, redaction, read)
         ids = {name: shown_id(redaction, name, number) for number, name, _ in rows[:limit]}

@@ -165,6 +165,8 @@ class RecordReads:
                 fetch_at = trio.current_time() + FETCH_S
             arrived = index.feed.head()
             head = await self.refresh(index)
+            if after and after.number:  # `journal remove` voids a position while its reader waits
+                check_position(index, str(after))
             removals = index.removals()
             rows = changes_after(index, (after or head).number, PAGE_MAX)
             records = self.stored(index, (record_id for _, record_id in rows))

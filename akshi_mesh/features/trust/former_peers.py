@@ -39,6 +39,22 @@ def note_changes(database: Database, before: TrustStore, after: TrustStore) -> N
         )
 
 
+def last_named(database: Database, name: str) -> bytes | None:
+    """Return the key of the node that was last removed under `name`."""
+    if not database.has_table("former_peers"):
+        return None
+    sql = "SELECT peer FROM former_peers WHERE name = ? ORDER BY id DESC LIMIT 1"
+    peer: bytes | None = database.value(sql, (name,))
+    return peer
+
+
+def name_of(database: Database, peer: bytes) -> str:
+    """Return the name under which `peer` was removed, or an empty string."""
+    if not database.has_table("former_peers"):
+        return ""
+    return database.value("SELECT name FROM former_peers WHERE peer = ?", (peer,)) or ""
+
+
 def load(database: Database) -> dict[bytes, str]:
     """Return a label for each former peer, or "" if it had no name.
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Literal
 
 from akshi_mesh.api.operation import Operations
-from akshi_mesh.api.options import ALLOW, CAPS, Option, budget_option
+from akshi_mesh.api.options import ALLOW, CAPS, INHERIT, Option, budget_option
 from akshi_mesh.api.shapes import Done
 
 if TYPE_CHECKING:
@@ -36,6 +36,14 @@ class TrustedInfo:
     kind: Literal["node", "fleet", "member"] = "node"
     approves: bool = False
     rate: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class NamedRule:
+    """A setting that refers to a peer by name, and the command that removes it."""
+
+    what: str
+    command: str
 
 
 operations = Operations("trust")
@@ -78,6 +86,7 @@ async def add(
         str | None,
         Option(metavar="RATE", help="Limit its calls to your models: 60/min, or none."),
     ] = None,
+    inherit: Annotated[bool, INHERIT] = False,
 ) -> TrustedInfo:
     """Trust a node, or give a trusted node more permissions.
 
@@ -91,6 +100,8 @@ async def add(
 
     Example: akshi-node trust add bob --allow a2a:reader --cap filesystem:notes
     """
+    if not inherit:
+        trust.refuse_inherited_rules(name, did)
     return trust.add(
         did,
         name=name,
@@ -143,6 +154,15 @@ async def name_of(trust: TrustService, did: str) -> str:
     key = trust.find(did)
     name = trust.name_of(key)
     return (name.startswith("did:") and trust.former_peers().get(key)) or name
+
+
+@operations.reads(offline=True)
+async def rules(trust: TrustService, who: str) -> list[NamedRule]:
+    """List the agents' rules and the models that refer to a node by its name.
+
+    They outlive the node's removal. `who` is a name or a DID.
+    """
+    return trust.named_rules(who)
 
 
 @operations.changes(offline=True, urgent=True)

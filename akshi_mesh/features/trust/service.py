@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.options import NO_EXPIRY
+from akshi_mesh.config.model import Config
 from akshi_mesh.context.link_limit import check_room
 from akshi_mesh.features.trust import former_peers, members, self_tags
 from akshi_mesh.features.trust.manager import Grants, TrustManager
-from akshi_mesh.features.trust.operations import TrustedInfo
+from akshi_mesh.features.trust.operations import NamedRule, TrustedInfo
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage import lifetimes
 from akshi_mesh.storage.audit_log import AuditLog, as_store_error
@@ -69,6 +70,7 @@ class TrustService(TrustManager):
         has_forked: returns whether an author has forked a local journal.
         me: this node's key, if known.
         grants: the grants that peers have presented, on a running node.
+        config: returns the active configuration, whose rules may name peers.
     """
 
     def __init__(
@@ -83,12 +85,14 @@ class TrustService(TrustManager):
         stored_ms: int = 0,
         me: bytes | None = None,
         grants: Grants | None = None,
+        config: Callable[[], Config] | None = None,
     ) -> None:
         super().__init__(home, now_ms=now_ms, stored_ms=stored_ms, grants=grants)
         self._network = network
         self._withdraw = withdraw
         self._pass_on = pass_on
         self._has_forked = has_forked
+        self._config = config
         self._me = me
 
     def add(
@@ -174,6 +178,32 @@ class TrustService(TrustManager):
             for journal in sorted(_named_journals(map(Right.parse, allow))):
                 check_room(journal, shared, who)
                 shared.add(journal)
+
+    def named_rules(self, who: str) -> list[NamedRule]:
+        """Return the settings that use a node's name. `who` may be the DID of a removed node."""
+        from akshi_mesh.features.trust.named_rules import rules_naming
+
+        if who.startswith("did:"):
+            key = self.find(who)
+            who = former_peers.name_of(self.members.database, key) or self.name_of(key)
+        return rules_naming(self._config(), who) if self._config else []
+
+    def refuse_inherited_rules(self, name: str | None, who: str = "") -> None:
+        """Raise BadRequest if the node `who` would get the rules for a removed peer's name.
+
+        `who` is empty for a node that is not known yet.
+        """
+        if not (name and self._config) or self.store.by_petname(name) is not None:
+            return
+        last = former_peers.last_named(self.members.database, name)
+        if last is None or str(Did(last)) == who:
+            return
+        if rules := self.named_rules(name):
+            raise BadRequest(
+                f"{name} was the name of a removed node, and another key would get its rules: "
+                + "; ".join(rule.what for rule in rules),
+                hint="choose another --name, or confirm with --inherit",
+            )
 
     def former_peers(self) -> dict[bytes, str]:
         return former_peers.load(self.members.database)
@@ -518,6 +548,7 @@ def build(node: NodeContext, grants: Grants, *, withdraw: Callable[[bytes], bool
         has_forked=partial(_has_forked, node.database),
         me=node.me,
         grants=grants,
+        config=lambda: node.config,
     )
     service.reserve = node.reserve
     service.members = _book(node, service, network=lambda: node.network)
@@ -557,6 +588,7 @@ def build_offline(node: StoppedNode) -> TrustService:
         withdraw=withdraw,
         pass_on=keep_proof,
         has_forked=partial(_has_forked, database),
+        config=lambda: node.config,
     )
     service.reserve = node.reserve
     service.members = _book(node, service, network=lambda: node.config.mesh.network)

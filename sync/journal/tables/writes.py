@@ -176,6 +176,13 @@ def delete_key(database: SqlConnection, key: bytes) -> list[tuple[str, int]]:
     return database.rows(sql, (key,))
 
 
+def forget_keys_of(database: SqlConnection, client: str) -> None:
+    """Delete a removed client's keys, which a new client with its name must not meet."""
+    for table in ("idempotency_keys", "idempotency_usage"):
+        if database.has_table(table):  # a node that has never run lacks them
+            database.execute(f"DELETE FROM {table} WHERE client = ?", (client,))  # noqa: S608
+
+
 def key_bytes_of(database: SqlConnection, client: str) -> int | None:
     sql = "SELECT bytes FROM idempotency_usage WHERE client = ?"
     found: int | None = database.value(sql, (client,))

@@ -394,6 +394,8 @@ ELSEWHERE = {  # other tests run these as printed
     "deploy deny X": "tests/stories/test_deploy_permissions.py",
     "deploy rights": "tests/stories/test_deploy_permissions.py",
     "deploy received": "tests/stories/test_deploy_permissions.py",
+    "agents deny X X": "tests/promises/test_reused_names.py",
+    "models remove X": "tests/promises/test_reused_names.py",
     "agents deny X a2a:self/X": "tests/akshi_mesh/commands/agents/test_packages.py",
     "agents remove X --purge": "tests/akshi_mesh/commands/agents/test_packages.py",
     "trust remove X --approves": "tests/akshi_mesh/features/approvals/test_own_device.py",

@@ -12,8 +12,8 @@ from nacl.signing import SigningKey
 from akshi_mesh.commands.service import commands as service
 from akshi_mesh.features.agents.recipes import folder_of
 from akshi_mesh.features.backups import store
-from akshi_mesh.features.mcp.adding.steps import server_data_folder, servers_folder
 from akshi_mesh.process.home import Home, shared_cache
+from akshi_mesh.process.server_folders import server_data_folder, servers_folder
 from akshi_mesh.program.main import main
 
 

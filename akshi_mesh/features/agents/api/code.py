@@ -47,7 +47,8 @@ operations = Operations("agents")
 @operations.reads(offline=True)
 async def was_another(agents: StoppedAgents, agent: str, source: str) -> bool:
     """Return whether the last agent with this name ran from a path other than `source`."""
-    return agents.components.was_another(agent, source)
+    purged_path = agents.local.records.purged_path(agent)
+    return agents.components.was_another(agent, source, purged_path=purged_path)
 
 
 @operations.reads(offline=True)

@@ -51,6 +51,13 @@ async def references(
     return await agents.local.run(remove.references, agent, purges=purge)
 
 
+@operations.reads(offline=True)
+async def has_existed(agents: StoppedAgents, agent: str) -> bool:
+    """Return whether this node has had an agent with this name, even if it was purged since."""
+    is_purged = agents.local.records.purged_path(agent) is not None
+    return is_purged or agents.components.approved(agent) is not None
+
+
 @operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
 async def remove(
     agents: StoppedAgents,

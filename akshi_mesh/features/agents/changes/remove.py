@@ -15,6 +15,7 @@ from akshi_mesh.features.agents.operations import AgentReference, MountAdded, Re
 from akshi_mesh.features.agents.packages.kept_rules import rules_to_keep
 from akshi_mesh.features.agents.packages.store import PackageStore
 from akshi_mesh.features.agents.rights import count_stored_schedules
+from akshi_mesh.features.channels import operations as channel_operations
 from akshi_mesh.features.client import operations as client_operations
 from akshi_mesh.features.grant import operations as grant_operations
 from akshi_mesh.features.journal import operations as journal_operations
@@ -24,7 +25,10 @@ from akshi_mesh.features.secrets import operations as secrets_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.features.workspace import operations as workspace_operations
 from akshi_mesh.process.config_change import commit
+from akshi_mesh.process.server_folders import data_folders_of
+from sandbox.agent_spec import AgentSpec
 from sandbox.rules.names import NAME_PATTERN
+from sandbox.rules.secrets import OF_NODE
 
 
 def references(node: EditedNode, name: str, *, purges: bool) -> list[AgentReference]:
@@ -58,8 +62,12 @@ def remove(
     if deployer:  # otherwise a deployer could fill the disk by cycling through agent names
         node.on_loop(node.records.forget_previous, name)
         PackageStore(node.home, name).prune(agent.path for agent in node.last_config().agents)
-    purged, note = _purge(node, edit, name) if purges else ([], "")
-    return RemovedAgent(name, tuple(found), tuple(purged), note)
+    if not purges:
+        return RemovedAgent(name, tuple(found), (), "")
+    purged, journal_note = _purge(node, edit, name)
+    server_data, server_notes = _purge_server_data(node, name, spec)
+    note = "; ".join(filter(None, (journal_note, *server_notes)))
+    return RemovedAgent(name, tuple(found), (*purged, *server_data), note)
 
 
 def _without(
@@ -68,7 +76,7 @@ def _without(
     """Remove an agent from the configuration `edit`, and list the settings that refer to it."""
     may_be_gone = purges and not node.find(name) and bool(NAME_PATTERN.fullmatch(name))
     found = []
-    if not (may_be_gone and node.call(operations.approved, name)):
+    if not (may_be_gone and node.call(operations.has_existed, name)):
         key_path = edit.agent(name)  # raises if there is none
         if edit.get((*key_path, "schedule")) or edit.get((*key_path, "schedules")):
             found.append(AgentReference("its schedule, which is removed with it"))
@@ -96,7 +104,7 @@ def _in_config(edit: ConfigEdit, name: str) -> Iterator[AgentReference]:
 
 
 def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
-    """Yield the permissions, grants and secrets that refer to the agent `name`.
+    """Yield the permissions, grants, channels and secrets that refer to the agent `name`.
 
     They outlive the agent, and would apply to any new agent with the same name.
     """
@@ -119,6 +127,11 @@ def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
     for client in node.call(client_operations.list_):
         if here & {*client.allow}:
             yield AgentReference(f"client {client.name} may use it")
+    with suppress(NotFound):  # the assistant is not installed
+        for channel in node.call(channel_operations.list_):
+            if channel.agent == f"self/{name}":
+                command = f"akshi-node channels remove {channel.name}"
+                yield AgentReference(f"channel {channel.name} sends it a chat's messages", command)
     secrets = node.call(secrets_operations.list_)
     for secret in sorted({entry.name for entry in secrets if entry.agent == name}):
         yield AgentReference(f"secret {secret} is bound to it")
@@ -139,9 +152,7 @@ def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], st
     if installed.is_dir() and all(spec.path != str(installed) for spec in edit.check().agents):
         shutil.rmtree(installed)
         purged.append("installed program")
-    secrets = node.call(secrets_operations.list_)
-    own = {entry.name for entry in secrets if entry.agent == name and entry.source == "box"}
-    for secret in sorted(own - {entry.name for entry in secrets if entry.agent != name}):
+    for secret in _own_secrets(node, name):
         node.call(secrets_operations.remove, secret)
         purged.append(f"secret {secret}")
     writers = {found["writer"] for found in node.call(journal_operations.writers, name)}
@@ -158,3 +169,43 @@ def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], st
         node.call(journal_operations.drop, name)
         purged.append("journal")
     return purged, ""
+
+
+def _own_secrets(node: EditedNode, name: str) -> list[str]:
+    """Return the stored secrets that only the agent `name` uses. Those of logins come first."""
+    secrets = node.call(secrets_operations.list_)
+    of_others = {entry.name for entry in secrets if entry.agent != name}
+    own = {entry.name for entry in secrets if entry.agent == name and entry.source == "box"}
+    own -= of_others
+
+    def is_of_login(user: str) -> bool:
+        # A login's refresh token and client secret are bound to the name of its access token. That
+        # token may be gone, and then only a plain `mcp.AGENT.SERVER` tells whose it was.
+        token = user.removeprefix(OF_NODE)
+        is_plain = token.count(".") == 2 and token.startswith(f"mcp.{name}.")
+        is_own = token in own or (is_plain and token not in of_others)
+        return user.startswith(f"{OF_NODE}mcp.") and is_own
+
+    logins = {entry.name for entry in secrets if is_of_login(entry.agent or "")}
+    return [*sorted(logins), *sorted(own)]
+
+
+def _purge_server_data(
+    node: EditedNode, name: str, spec: AgentSpec | None
+) -> tuple[list[str], list[str]]:
+    """Delete the data folders of an agent's MCP servers. Return what went, and why some stayed."""
+    granted = [path for server in spec.mcp_servers for path in server.write] if spec else []
+    settings = node.path().read_text("utf-8")
+    purged: list[str] = []
+    notes: list[str] = []
+    for folder in data_folders_of(node.home, name, granted):
+        if folder.name in settings:
+            notes.append(f"{folder} was kept because runtime.toml still names it")
+            continue
+        try:
+            shutil.rmtree(folder)
+        except OSError as failure:
+            notes.append(f"could not delete {folder}: {failure.strerror or failure}")
+        else:
+            purged.append(f"data of server {folder.name.rpartition('-')[0]}")
+    return purged, notes

@@ -39,7 +39,7 @@ CREATE TABLE IF NOT EXISTS agent_records (
     PRIMARY KEY (agent, kind)
 ) STRICT, WITHOUT ROWID
 """
-Kind = Literal["denied", "rules", "deployer", "previous", "change", "stopped"]
+Kind = Literal["denied", "rules", "deployer", "previous", "change", "stopped", "purged"]
 _OF_PACKAGES: Final[tuple[Kind, ...]] = ("denied", "rules", "deployer", "previous")
 
 
@@ -131,6 +131,22 @@ class AgentRecords:
     def has(self, agent: str) -> bool:
         """Return whether the database has a package or deployment record for `agent`."""
         return any(self._row(agent, kind) for kind in _OF_PACKAGES)
+
+    def purged_path(self, agent: str) -> str | None:
+        """Return the path of the last purged agent with this name, or None if there was none.
+
+        The path is empty if that agent never ran.
+        """
+        try:
+            path: str | None = self._read(agent, "purged")
+        except RecordUnreadable:  # a purge is the remedy for that error, and must not meet it
+            return ""
+        return path
+
+    def set_purged(self, agent: str, path: str) -> None:
+        """Mark the name as purged, in the transaction that deletes the agent's rows."""
+        row = (agent, json.dumps(path))
+        self._database.execute("INSERT OR REPLACE INTO agent_records VALUES (?, 'purged', ?)", row)
 
     # --- changes of version -----------------------------------------------------------------------
 
@@ -248,7 +264,7 @@ def is_valid_record(kind: Kind, value: object) -> bool:
             return all(isinstance(right, str) and is_deniable_permission(right) for right in rights)
         case "rules", dict(rules):
             return rules.keys() <= {"approval", "labels"}
-        case "deployer", [str(), str()]:
+        case ("deployer", [str(), str()]) | ("purged", str()):
             return True
         case "previous", {
             "path": str(),

@@ -6,7 +6,6 @@ A failure before the pins are stored undoes all earlier steps.
 """
 
 import getpass
-import hashlib
 import json
 import os
 import shutil
@@ -35,9 +34,9 @@ from akshi_mesh.features.mcp.operations import AddedServer, TrialHeader
 from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.secrets import operations as secret_operations
 from akshi_mesh.process.config_change import changing, undone_on_failure
-from akshi_mesh.process.home import Home
 from akshi_mesh.process.installed_files import remove_installed
-from akshi_mesh.process.installer import data_folder, find_program
+from akshi_mesh.process.installer import find_program
+from akshi_mesh.process.server_folders import server_data_folder, servers_folder, short_hash
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, Ask, McpServerSpec, World, variable_error
 from sandbox.builtin import ASSISTANT, BUILTINS
@@ -374,7 +373,7 @@ class _Entry:
     def _queue_secret(self, what: str, place: str, value: str, **how: Any) -> str:
         name = _secret_prefix(self._agent, self._new.name) + what
         if len(name) > SECRET_NAME_CHARS_MAX:
-            name = name[: SECRET_NAME_CHARS_MAX - 8] + _short_hash(name)
+            name = name[: SECRET_NAME_CHARS_MAX - 8] + short_hash(name)
         _checked(check_value, name, value)
         self.secrets[_checked(SecretBinding.parse, name, place, agent=self._agent, **how)] = value
         return name
@@ -597,21 +596,4 @@ def _secret_prefix(agent: str, server: str) -> str:
     """
     plain = f"mcp.{agent}.{server}."
     is_clear = plain.count(".") == 3 and len(plain) <= SECRET_NAME_CHARS_MAX - 16
-    return plain if is_clear else f"mcp-{_short_hash(f'{agent}/{server}')}."
-
-
-def servers_folder() -> Path:
-    """Return the directory in which MCP servers are installed.
-
-    It is outside the node's home directory, which servers must not see.
-    """
-    return data_folder("akshi-mcp")
-
-
-def server_data_folder(home: Home, agent: str, name: str) -> Path:
-    digest = _short_hash(f"{home.path}/{agent}/{name}")
-    return servers_folder() / "data" / f"{name}-{digest}"
-
-
-def _short_hash(text: str) -> str:
-    return hashlib.sha256(os.fsencode(text)).hexdigest()[:8]
+    return plain if is_clear else f"mcp-{short_hash(f'{agent}/{server}')}."

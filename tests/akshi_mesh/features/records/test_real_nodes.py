@@ -95,7 +95,8 @@ def test_watch_wakes_for_updates_erasures_and_removal(pair):
         call(office, journals.erase, "live", write["places"])
         assert next(batches).changes[0]["record"]["value"] == {"n": 1}
         call(office, journals.drop, "live")
-        assert next(batches).changes[0]["record"] is None
+        with pytest.raises(PositionLost):
+            next(batches)
 
 
 def test_records_survive_a_stop_and_a_compaction(pair):
