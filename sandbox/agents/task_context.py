@@ -107,7 +107,6 @@ class TaskContext:
         self._is_limit_last = self._ends_at_expiry = False
         self.cleanup = Cleanup(self)
         self.cleanup.check_due()
-        self.lock_ends_s = math.inf  # when the task has held the database lock for too long
         self._progress = ProgressTracker()
         self._failed_calls_s = 0.0  # time spent in failed server calls since the last progress
         self._tracker = None if self.agent.labels is None else self._new_tracker()
@@ -479,13 +478,6 @@ class TaskContext:
             yield
         for call in calls:
             call.is_marked = True
-
-    def took_turn(self) -> None:
-        """Record that the task holds the lock on the agent's database and journal, and time it."""
-        if not self.has_turn and self.task.lock_ms is not None:
-            self.lock_ends_s = trio.current_time() + self.task.lock_ms / 1_000
-            self.end_in(self.task.lock_ms / 1_000)
-        self.has_turn = True
 
     def note_turn(self) -> None:
         """If the task holds the lock on the agent's database and journal, record that in storage.

@@ -266,7 +266,10 @@ class WorkerLease:
                 if not given.is_set():
                     self.waits()
                     await context.waited(given.wait())
-        context.took_turn()
+        if not context.has_turn and (lock_ms := context.task.lock_ms) is not None:
+            self.session.lock_ends_s = trio.current_time() + lock_ms / 1_000
+            context.end_in(lock_ms / 1_000)
+        context.has_turn = True
         self.turn.on_wanted = self._changed.notify
 
     async def wait_alone(self) -> None:

@@ -11,6 +11,7 @@ its number, or immediately for a native agent. Only one result is in transit to 
 A worker that does not read it blocks only its own session, until the deadline.
 """
 
+import math
 import signal
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -141,6 +142,7 @@ class WorkerSession[AnswererT: CallAnswerer]:
     attempt: AnswererT
     kill_reason: KillReason | None = None  # set if the node killed the worker
     is_pinned_wasm: bool = False  # the task started before its agent moved to tier 2
+    lock_ends_s: float = math.inf  # when the task has held its agent's database lock for too long
     fuel_used: int = 0
     is_reusable: bool = False  # the worker finished the task normally and can be reused
     nursery: trio.Nursery | None = None  # runs started calls; opened at the first call
@@ -363,7 +365,7 @@ class WorkerSession[AnswererT: CallAnswerer]:
                 context = self.attempt.agent_context
                 if self.attempt.task.expires_ms <= context.host_context.wall_ms():
                     return AttemptFailed("timeout", "the task expired before it had a result")
-                if self.attempt.context.lock_ends_s <= trio.current_time():
+                if self.lock_ends_s <= trio.current_time():
                     why = "the task expired while it held the lock on its agent's database"
                     return AttemptFailed("timeout", f"{why}; wait before you use the database")
                 why = f"no result and no progress within {context.spec.wall_clock_s:g} s"

@@ -76,7 +76,7 @@ Expires = Annotated[
     str | None,
     Option(
         metavar="TIME",
-        help="Task lifetime, at most 30d. Default: 24h, or 7d by mail or in a conversation.",
+        help="Deadline, at most 30d. Without it, a task that begins in 24h (7d by mail) gets 30d.",
     ),
 ]
 AtLeastOnce = Annotated[

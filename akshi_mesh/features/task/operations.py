@@ -476,10 +476,11 @@ async def send(
     the id for a different message is an error. Once that task is deleted, a repeat is refused for
     a year, up to a million ids for each caller. By default the id is random.
 
-    The task expires after `expires_s`, by default 24 hours. With `is_lasting`, the default is 7
-    days, provided that the task is delivered within 24 hours. On a node with a broker, the default
-    is also 7 days if the peer is not connected. `scope` limits the capabilities that the task may
-    use; by default it gets all that this node is allowed.
+    The task expires after `expires_s`. Without it, the task must begin within 24 hours, and may
+    then wait until day 30, unless it is for a pool. With `is_lasting`, it has 7 days to begin,
+    provided that it is delivered within 24 hours. On a node with a broker, it also has 7 days if
+    the peer is not connected. `scope` limits the capabilities that the task may use; by default it
+    gets all that this node is allowed.
 
     A caller's tasks with the same `context_id` form a conversation, which both nodes store. A
     caller that stores its own history passes the A2A Messages as `history`, oldest first; the
