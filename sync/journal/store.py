@@ -448,6 +448,8 @@ class JournalStore:
             self._db.execute(
                 f"DELETE FROM {table} WHERE log = ? AND {column} < ?", (log.row, below)
             )
+        sql = "DELETE FROM client_entries WHERE log = ? AND stop <= ?"
+        self._db.execute(sql, (log.id, base.size))
         is_all = base.size == log.size
         hidden_bytes = self.bin.delete(log.id, 0, SIZE_MAX if is_all else base.size)
         self.files.delete(log, 0, base.size)

@@ -98,9 +98,17 @@ class JournalTrimmer:
         while True:
             try:
                 await self.trim_all()
+                self._sweep_marks()
             except StorageUnavailable as error:
                 log.error("store.trouble", why=str(error), hint=error.hint)
             await wait_tick(POLL_S)
+
+    def _sweep_marks(self) -> None:
+        marks = self.mesh.journals.store.marks
+        now_ms = self.settled_ms()
+        if log_id := marks.next_expired(now_ms):
+            with self.mesh.transaction():
+                marks.expire(log_id, now_ms)
 
     async def trim_all(self) -> None:
         """Apply each journal's limit once. Raises StorageUnavailable."""

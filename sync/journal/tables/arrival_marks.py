@@ -14,6 +14,14 @@ EXACT_MS: Final = 3_600_000
 KEPT_MS: Final = 90 * 86_400_000  # so the marks of one log take at most 7 MB
 _FIRST: Final = 0  # the `span_ms` of the mark for a log's first batch
 _EXACT: Final = 1
+_KEPT_BY_SPAN: Final = ((_EXACT, EXACT_MS), (MINUTE_MS, KEPT_MS))
+SWEPT_LOGS_MAX: Final = 16  # that one step of the sweep looks at
+SWEPT_ROWS_MAX: Final = 4_096  # that it deletes, which takes a few milliseconds
+# The last mark before ?3 stays, because it has the log's size at that time.
+_EXPIRED: Final = (
+    "FROM arrival_marks WHERE log = ?1 AND span_ms = ?2 AND slot < (SELECT"
+    " max(slot) FROM arrival_marks WHERE log = ?1 AND span_ms = ?2 AND slot < ?3)"
+)
 MARKS_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS arrival_marks (
         log BLOB NOT NULL, span_ms INTEGER NOT NULL, slot INTEGER NOT NULL,
@@ -31,6 +39,7 @@ class ArrivalMarks:
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
+        self._swept = b""  # the last log that the sweep has passed
 
     def note(self, log_id: bytes, start: int, size: int, now_ms: int) -> None:
         """Record that a log has grown from `start` to `size` entries."""
@@ -43,11 +52,34 @@ class ArrivalMarks:
             "REPLACE INTO arrival_marks VALUES (?1, ?4, ?2, ?2, ?3), (?1, ?5, ?2 / ?5, ?2, ?3)",
             (log_id, now_ms, size, _EXACT, MINUTE_MS),
         )
-        for span_ms, kept_ms in ((_EXACT, EXACT_MS), (MINUTE_MS, KEPT_MS)):
+        for limit in _limits(log_id, now_ms):
+            self._db.execute(f"DELETE {_EXPIRED}", limit)
+
+    def next_expired(self, now_ms: int) -> bytes | None:
+        """Look at the next few logs, and return the first one that needs `expire`.
+
+        `note` only trims a log that grows, and each restart of a peer leaves one that never will.
+        This only reads, so that an idle node writes nothing.
+        """
+        for _ in range(SWEPT_LOGS_MAX):
+            sql = "SELECT min(log) FROM arrival_marks WHERE log > ?"
+            log_id: bytes | None = self._db.value(sql, (self._swept,))
+            if log_id is None:
+                self._swept = b""
+                break
+            sql = f"SELECT 1 {_EXPIRED} LIMIT 1"
+            if any(self._db.value(sql, limit) for limit in _limits(log_id, now_ms)):
+                return log_id
+            self._swept = log_id
+        return None
+
+    def expire(self, log_id: bytes, now_ms: int) -> None:
+        """Delete some of a log's expired marks."""
+        for limit in _limits(log_id, now_ms):
             self._db.execute(
-                "DELETE FROM arrival_marks WHERE log = ?1 AND span_ms = ?2 AND slot < (SELECT"
-                " max(slot) FROM arrival_marks WHERE log = ?1 AND span_ms = ?2 AND slot < ?3)",
-                (log_id, span_ms, (now_ms - kept_ms) // span_ms),
+                "DELETE FROM arrival_marks WHERE log = ?1 AND span_ms = ?2"  # noqa: S608
+                f" AND slot IN (SELECT slot {_EXPIRED} LIMIT ?4)",
+                (*limit, SWEPT_ROWS_MAX),
             )
 
     def size_at(self, log_id: bytes, at_ms: int) -> int:
@@ -69,6 +101,11 @@ class ArrivalMarks:
         """Return whether what had arrived by `at_ms` was forgotten, or lost in a restore."""
         sql = "SELECT 1 FROM arrival_gaps WHERE ? BETWEEN start_ms AND end_ms"
         return at_ms < now_ms - KEPT_MS or bool(self._db.value(sql, (at_ms,)))
+
+
+def _limits(log_id: bytes, now_ms: int) -> list[tuple[bytes, int, int]]:
+    """Return the parameters of `_EXPIRED` for each kind of mark."""
+    return [(log_id, span_ms, (now_ms - kept_ms) // span_ms) for span_ms, kept_ms in _KEPT_BY_SPAN]
 
 
 def note_restore(database: SqlConnection, now_ms: int) -> None:

@@ -89,6 +89,14 @@ def test_full_quota_stops_only_that_client_until_entries_are_trimmed(service):
     assert len(append(service, *texts, caller=APP).ids) == 60
 
 
+def test_quota_rows_go_with_the_entries_that_they_count(service):
+    last = append(service, "old", caller=APP).places[-1]
+    append(service, "kept", caller=replace(APP, name="other"))
+    with service.mesh.transaction():
+        service.mesh.journals.retention.drop("notes", {last.log: last.seq + 1})
+    assert service.database.rows("SELECT client FROM client_entries") == [("other",)]
+
+
 def test_keys_of_empty_writes_are_bounded_until_they_expire(service):
     for number in range(4):
         service.writes.commit(APP, "notes", [], key=str(number), result="x" * 2**18)
