@@ -156,6 +156,7 @@ nav:
           - Fleets: docs/reference/fleets.md
           - Packages: docs/reference/packages.md
           - Node: docs/reference/node.md
+          - What a node stores: docs/reference/storage.md
       - Releases:
           - Release notes: CHANGELOG.md
           - Compatibility: docs/reference/compatibility.md

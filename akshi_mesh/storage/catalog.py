@@ -139,7 +139,7 @@ CATALOG: Final = {
     "recall_purges": Table(
         AGENT,
         "When an earlier release purged it",
-        purge=Kept("They hide the conversations that such a purge left behind."),
+        purge=Kept("They hide the conversations that an earlier release's purge left."),
     ),
     "spend_accounts": Table(AGENT, "The balances of the built-in ledger", QUOTA),
     "spend_challenges": Table(AGENT, "The payment requests of servers", PERMITS, purge=DELETED),
@@ -371,7 +371,7 @@ CATALOG: Final = {
     "peer_marks": Table(PEER, "Which writers it takes of each journal"),
     "peer_support": Table(PEER, "Its release and protocol features"),
     "pending_peers": Table(PEER, "Unknown nodes that tried to connect"),
-    "permits": Table(PEER, "Leave to supply the entries of a revoked writer", PERMITS),
+    "permits": Table(PEER, "Its permission to supply a revoked writer's entries", PERMITS),
     "relay_positions": Table(PEER, "How much of each journal it has taken from this relay"),
     "revocations": Table(PEER, "The revoked keys of known nodes", FORBIDS),
     "revoked_strangers": Table(PEER, "The revoked keys of other nodes", FORBIDS),

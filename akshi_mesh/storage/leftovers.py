@@ -17,7 +17,7 @@ from akshi_mesh.storage.catalog import (
     Owner,
 )
 
-_LOGS: Final = {
+LOGS: Final = {
     "audit": Kept("Its records stay for `audit_retention_days`."),
     "node.log*": Kept("The node's log is never erased."),
 }
@@ -64,4 +64,4 @@ def leftovers(owner: Owner) -> dict[str, Kept]:
     """Return what outlives the removal of `owner`, by its name in `CATALOG` or `IN_HOME`."""
     by_purge = {name: table.purge for name, table in CATALOG.items() if owner is AGENT}
     kept = {name: purge for name, purge in by_purge.items() if isinstance(purge, Kept)}
-    return kept | _LEFTOVERS[owner] | _LOGS
+    return kept | _LEFTOVERS[owner] | LOGS

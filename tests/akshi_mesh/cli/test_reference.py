@@ -15,7 +15,7 @@ from akshi_mesh.program.commands import app
 from identity.cbor import Between
 from identity.trust import Capability
 from tests.akshi_mesh.config.reading import read, wrong
-from tests.reference import events, runtime_toml
+from tests.reference import events, runtime_toml, storage
 from tests.reference.cli import (
     CLI,
     EVERYWHERE,
@@ -77,7 +77,7 @@ def test_regenerating_never_drops_notes() -> None:
         regenerated(f"{GENERATED}### task sned\n\n{NOTES}Keep this.")
 
 
-@pytest.mark.parametrize("generator", [events, runtime_toml])
+@pytest.mark.parametrize("generator", [events, runtime_toml, storage])
 def test_generated_tables_are_current(generator) -> None:
     page = generator.PAGE.read_text()
     assert page == generator.regenerated(page), "make reference"
