@@ -11,17 +11,22 @@ from typing import Final
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.answers import WaitMark
+from sandbox.agents.lasting_calls import is_lasting
 from sandbox.agents.open_call import OpenHostCall
+from sandbox.agents.replay_tail import BOOKKEEPING
 from sandbox.agents.task_context import TaskContext
 from sandbox.capabilities.base import LONG_WAIT_MS
-from sandbox.errors import INVALID_INPUT, REJECTED_CODE, PortRefused
+from sandbox.capabilities.durable_steps import BeginStep
+from sandbox.errors import INVALID_INPUT, REJECTED_CODE, Fault, FaultCode, PortRefused
 from sandbox.gate import Answer, Request
 from sandbox.ports import AttemptCompleted, AttemptFailed, Outcome, RememberedAnswer, TaskRun
+from sandbox.rules.approvals import DECISION
 
 _MISMATCH: Final = "nondeterministic"
 # The node gives these codes to failures that the agent did not choose.
 _UNCHOSEN: Final = ("trapped", "out-of-fuel", "timeout", "invalid-result", _MISMATCH)
 _REPORTED: Final = ("guest-error", REJECTED_CODE, INVALID_INPUT)
+_DENIALS: Final = (FaultCode.APPROVAL_DENIED, FaultCode.APPROVAL_TIMEOUT)
 ENDED_EARLY: Final = (
     "the current code ended before it had repeated the calls that the task has already made"
 )
@@ -47,6 +52,7 @@ class Pausing:
         self._port = context.ports.pauses
         self._task = context.task
         self._last_stored = self._last_repeated = -1
+        self._is_denied = False
 
     def prepare(self) -> None:
         """Find out whether the task is resumed. Raises PortRefused."""
@@ -78,6 +84,13 @@ class Pausing:
             self._port.adopt_current_code(self._task.id)
 
     def note_answer(self, call: OpenHostCall, answer: Answer) -> None:
+        name = call.request.function.name
+        if name == BeginStep.name or (
+            is_lasting(call.request) and not name.startswith(BOOKKEEPING)
+        ):
+            self._is_denied = False  # the task has gone on
+        if isinstance(answer, Fault) and name != DECISION:
+            self.note_refusal(answer.code)
         has_waited = call.is_marked or call.is_approved
         self._context.tail.end_call(call.request, answer, has_waited=has_waited)
         if call.is_marked and self._port is not None:
@@ -85,6 +98,14 @@ class Pausing:
             if ended_ms - call.began_ms >= LONG_WAIT_MS:
                 with suppress(PortRefused):  # at worst, a later error fails the task
                     self._port.note_wait(self._task.id, began_ms=call.began_ms, ended_ms=ended_ms)
+
+    def note_refusal(self, code: FaultCode) -> None:
+        """Note that a request or a statement was refused.
+
+        A driver or an HTTP client turns a person's denial into an exception of its own, which the
+        SDK takes for a bug. No fix would change the answer, so that error must not pause the task.
+        """
+        self._is_denied |= code in _DENIALS
 
     async def judged(self, outcome: Outcome, *, is_exempt: bool) -> Outcome:
         """Return `outcome`, or a failure that pauses the task. Raises PortRefused.
@@ -105,6 +126,8 @@ class Pausing:
         if failure is None or not is_bug:
             return outcome
         if not self.is_trying:
+            if failure.is_bug and self._is_denied:
+                return outcome
             if is_exempt or not self._may_replay() or not self._port.may_pause(self._task.id):
                 return outcome
             if not has_diverged:

@@ -124,7 +124,11 @@ class TaskPostgres:
             if self._attempt.repeats.must_ask:
                 self._decide(name)
                 self._attempt.approval_requests.has_asked = True
-                await ask_to_repeat(self._context, name, self._report)
+                try:
+                    await ask_to_repeat(self._context, name, self._report)
+                except PortRefused as refused:
+                    self._attempt.pausing.note_refusal(refused.code)
+                    raise
             await self._wait_for_shutdown()
             self._decide(name)
             self._refuse_outside_step(has_steps=self._steps.has_begun or self._had_steps)

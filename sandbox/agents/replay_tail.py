@@ -30,7 +30,7 @@ _WITHOUT_EFFECT: Final = frozenset(
     }
 )
 _SLEEPS: Final = ("task.wait", "task.next")
-_BOOKKEEPING: Final = ("step.", "order.")  # how the names of the SDK's own calls begin
+BOOKKEEPING: Final = ("step.", "order.")  # how the names of the SDK's own calls begin
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class ReplayTail:
         if not (has_waited or is_lasting(request)):
             return
         self._lasting.append(number)
-        if name.startswith(_BOOKKEEPING) or number == self._notice:
+        if name.startswith(BOOKKEEPING) or number == self._notice:
             return
         self._last_call = max(self._last_call, number)
         if name not in _SLEEPS:
