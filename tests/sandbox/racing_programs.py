@@ -81,6 +81,10 @@ def thread_outwaited(name, seconds, timeout):
             price = "list price"
     seen.append(["timed " + name, price])
 
+def in_worker(function, *arguments):
+    with futures.ThreadPoolExecutor() as pool:
+        pool.submit(function, *arguments).result()
+
 def run(*coroutines):
     async def together():
         await asyncio.gather(*coroutines)
@@ -95,6 +99,7 @@ CASES = {
     "thread timeout": ("run(cancelled(quote, 'a', 0.5, 0.1))", ["timed a", "list price"]),
     "wait": ("run(outwaited('a', 0.5, 0.1))", ["timed a", "list price"]),
     "future": ("thread_outwaited('a', 0.5, 0.1)", ["timed a", "list price"]),
+    "worker": ("in_worker(thread_outwaited, 'a', 0.5, 0.1)", ["timed a", "list price"]),
 }
 END = "\nakshi.approval('book', data=seen)\nout = seen\n"
 

@@ -74,12 +74,23 @@ def has_callbacks(loop: asyncio.AbstractEventLoop) -> bool:
     return bool(getattr(loop, "_ready", ()))
 
 
+def own_threads() -> set[int]:
+    """Return the agent's threads. Libraries use daemon threads, for housekeeping."""
+    return {thread.ident for thread in threading.enumerate() if thread.ident and not thread.daemon}
+
+
 def has_timeout(loop: asyncio.AbstractEventLoop | None) -> bool:
-    """Return whether `loop` or the main thread waits with a timeout."""
-    if frame := sys._current_frames().get(threading.main_thread().ident or 0):
-        if frame.f_code is _CONDITION_WAIT:
-            return frame.f_locals.get("timeout") is not None
-        loop = loop or _selecting_loop(frame)
+    """Return whether `loop` or one of the agent's threads waits with a timeout."""
+    frames = sys._current_frames()
+    for frame in filter(None, map(frames.get, own_threads())):
+        if frame.f_code is _CONDITION_WAIT and frame.f_locals.get("timeout") is not None:
+            return True
+        if _has_timer(_selecting_loop(frame)):
+            return True
+    return _has_timer(loop)
+
+
+def _has_timer(loop: asyncio.AbstractEventLoop | None) -> bool:
     callbacks = (timer._callback for timer in list(getattr(loop, "_scheduled", ())))
     return any(hasattr(callback, "akshi_timeout") for callback in callbacks)
 
@@ -95,9 +106,9 @@ def count_timeouts() -> ExitStack:
     @wraps(wait)
     def counted_wait(condition: threading.Condition, timeout: float | None = None) -> bool:
         is_notified = wait(condition, timeout)
-        # Other threads may be a library's, whose timeouts do not decide what the task does.
+        # A daemon thread may be a library's, whose timeouts do not decide what the task does.
         # A timeout of zero is a poll, which a thread pool makes for each job.
-        if timeout and not is_notified and threading.current_thread() is threading.main_thread():
+        if timeout and not is_notified and not threading.current_thread().daemon:
             _count()
         return is_notified
 

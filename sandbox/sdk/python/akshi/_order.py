@@ -34,7 +34,7 @@ from typing import Self
 from akshi_values import Cancelled, Fault
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._activity import busy_at, has_callbacks, has_timeout
+from akshi._activity import busy_at, has_callbacks, has_timeout, own_threads
 from akshi._host import SdkState, Turn, _has_turn, _threads, runtime
 
 _ORIGIN = "http://task.akshi.internal/"
@@ -176,6 +176,8 @@ class Order:
             turn.rounds += 1
             return 0
         threads = {self._last_thread, threading.main_thread().ident or 0} - {turn.thread}
+        if turn.record is not None and turn.record.timeouts:  # any thread may be about to wait
+            threads |= own_threads() - {turn.thread}
         if threads:
             threads -= {other.thread for other in self._open.values() if other.loop is None}
         places = set(map(busy_at, threads)) - self._blocking_places - {None}
