@@ -8,6 +8,7 @@ import pytest
 from tests.sandbox.sdk_guest import guest  # noqa: F401 - a fixture
 
 OK = json.dumps({"status": 200, "headers": {}, "url": "", "body": ""})
+REPORTS = []
 
 
 @pytest.fixture
@@ -87,6 +88,24 @@ def run(akshi, function, methods, faults):
 )
 def test_step_is_repeated_only_if_that_is_safe(akshi, function, methods, faults, text, requests):
     assert run(akshi, function, methods, faults)[:2] == (text, requests)
+
+
+def reject_with_a_long_report():
+    import akshi
+
+    REPORTS.append("written")
+    akshi.task.attach({"text": "x" * (600 << 10)})
+    raise akshi.Rejected("no")
+
+
+def test_rejection_that_cannot_be_stored_is_not_repeated(akshi):
+    import akshi_testing
+
+    akshi.repeatable(within=10)(reject_with_a_long_report)
+    akshi_testing.host()
+    with pytest.raises(akshi.StepFailed, match="could not be stored"):
+        akshi_testing.ask(akshi.agent(lambda _: akshi.step(reject_with_a_long_report)))
+    assert len(REPORTS) == 1
 
 
 def test_outage_is_raised_after_a_minute(akshi):

@@ -210,7 +210,7 @@ class _Step:
             why = f"the step ran, but its result could not be stored: {error}"
             raise ValueError(why) from error
 
-    def _failed(self, error: Exception) -> None:
+    def _failed(self, error: Exception, *, instead_of: Exception | None = None) -> None:
         self._cause = error
         text = error.why if isinstance(error, Fault) else str(error)
         kept = next((kind for kind in _KEPT_ERRORS if isinstance(error, kind)), None)
@@ -223,7 +223,7 @@ class _Step:
             self.outcome["failed"] = type(error).__name__
         if isinstance(error, GiveUp | Fault) and (whole := stored_error(error)):
             self.outcome["error"] = whole
-        self.outcome |= self.tries.judged(error)
+        self.outcome |= self.tries.judged(instead_of or error)
 
     def _encoded(self, outcome: Json) -> str:
         if self._state is not None:
@@ -259,7 +259,8 @@ class _Step:
             # The outcome is too large or holds a secret, but the step must not run again.
             self._state = copy.copy(runtime.state())
             self._state.attached = []
-            self._failed(ValueError(f"the step ran, but its result could not be stored: {refused}"))
+            why = f"the step ran, but its result could not be stored: {refused}"
+            self._failed(ValueError(why), instead_of=self._cause)
             self._store()
 
     def _store(self) -> None:
