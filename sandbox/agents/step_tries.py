@@ -24,6 +24,7 @@ from sandbox.agents.lasting_calls import STAGED_WRITES, is_lasting
 from sandbox.capabilities.base import Effect, TryEnding, TryTerms
 from sandbox.errors import Fault, FaultCode
 from sandbox.gate import Answer, Request
+from sandbox.runtimes.base import DATABASE_MARK, RETRY_MARK
 from sandbox.runtimes.postgres_port import ConnectionTrouble
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ class StepTry:
         first_ms: When the first try of a repeatable step began.
         is_resumed: An earlier attempt has begun this try, and may have sent SQL.
         trouble_before: That of the process's connections, when the try began.
+        strays_before: `StepTries._strays`, when the try began.
         harmless: The number of its calls that have ended without a lasting effect.
         has_missed: A request could not be sent.
         is_marked: The doubt about its SQL is on disk.
@@ -53,6 +55,7 @@ class StepTry:
     first_ms: int
     is_resumed: bool
     trouble_before: ConnectionTrouble
+    strays_before: int
     harmless: int = 0
     has_missed: bool = False
     is_refused: bool = False
@@ -76,17 +79,20 @@ class StepTries:
         # that have failed as `unknown`.
         self._staged = defaultdict[str, list[int]](list)
         self._unknown: list[int] = []
+        # A step may leave a request to a child process, or to a thread that its task has started.
+        # Such a request names no step, so it counts against each open try.
+        self._strays = 0  # irreversible calls outside the steps that may have had an effect
+        self._has_unnamed = False  # a request has named no task, and another task may have its call
 
     def begin(self, number: int, terms: TryTerms, stored: dict[str, Any]) -> StepTry:
         """Begin a try. `stored` is the result of its begin, which may have its outcome."""
         first_ms = 0
         if terms.within_ms:
-            first_ms = self._first_ms.setdefault(
-                terms.series, stored.get("at_ms", 0)
-            )  # none if cancelled
+            began_ms = stored.get("at_ms", 0)  # a cancelled try has none
+            first_ms = self._first_ms.setdefault(terms.series, began_ms)
             self._doubts[terms.series] += stored.get("doubts", ())
         is_resumed = number in self._context.answers.earlier_calls()
-        return StepTry(number, terms, first_ms, is_resumed, replace(self._trouble()))
+        return StepTry(number, terms, first_ms, is_resumed, replace(self._trouble()), self._strays)
 
     def _trouble(self) -> ConnectionTrouble:
         postgres = self._context.steps.postgres
@@ -115,6 +121,10 @@ class StepTries:
                 self._staged[digest].append(request.number)
             elif code is FaultCode.UNKNOWN:
                 self._unknown.append(request.number)
+            if request.call.is_irreversible and code in (None, FaultCode.UNKNOWN):
+                self._strays += 1
+            if request.hash.startswith(RETRY_MARK) and not request.hash.startswith(DATABASE_MARK):
+                self._has_unnamed = True
             return
         is_request = function.capability is Capability.HTTP_FETCH
         if is_staged:
@@ -149,9 +159,20 @@ class StepTries:
     def _never_connected(self, this: StepTry, calls: Collection[int]) -> bool:
         if this.has_sent_sql or this.harmless < len(calls) or self._may_have_sent_before(this):
             return False
+        if self._may_have_strayed(this):
+            return False
         trouble = self._trouble()
         has_failed_login = trouble.failed_logins > this.trouble_before.failed_logins
         return this.has_missed or has_failed_login or trouble.take_lost()
+
+    def _may_have_strayed(self, this: StepTry) -> bool:
+        """Return whether the try may have acted through a call that does not name its step."""
+        context = self._context
+        is_under_way = any(
+            call.request.call.is_irreversible and not context.steps.has_call(number)
+            for number, call in context.calls.items()
+        )
+        return is_under_way or self._has_unnamed or self._strays > this.strays_before
 
     def _may_have_sent_before(self, this: StepTry) -> bool:
         """Return whether an earlier attempt may have sent SQL in this try, without a retry mark."""
