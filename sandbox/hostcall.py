@@ -57,7 +57,9 @@ UNNUMBERED: Final = 1 << 31
 _CODES: Final = tuple(FaultCode)
 STEPS_NOTED_MAX: Final = 1_000  # per attempt; a loop of steps must not use up the audit rate limit
 # A failure names the steps to the sender, so a name must not be able to hold a sentence.
-_STEP_NOTE: Final = re.compile(r"(0|[1-9][0-9]{0,8}) (began|returned|raised|missed) (\w{1,64})")
+_STEP_NOTE: Final = re.compile(
+    r"(0|[1-9][0-9]{0,8}) (began|returned|raised|cancelled|missed) (\w{1,64})"
+)
 
 # All functions for agents, with their parameters: "s" text, "u" u32, "j" a JSON text that the frame
 # carries as `formats.json_cbor`. The position is the number on the wire, so add new functions only
@@ -317,7 +319,7 @@ class Chunk:
 class StepNote:
     """A worker's message about the task's step `number`.
 
-    `event` is began, returned, raised or missed. The last means that it failed to connect.
+    `event` is began, returned, raised, cancelled or missed, which means that it never connected.
     """
 
     number: int

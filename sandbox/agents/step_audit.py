@@ -38,7 +38,7 @@ class StepAudit:
         with suppress(PortRefused):
             if not context.answers.is_replaying(next_call):
                 self._record(note)
-        if note.event in ("returned", "raised"):
+        if note.event in ("returned", "raised", "cancelled"):
             context.steps.note_ran(note.name)
 
     def began(self, number: int, name: str) -> None:
@@ -50,7 +50,7 @@ class StepAudit:
     def described(self, record: AuditRecord, call: EndStep) -> AuditRecord:
         """Add the step's name and ending to the gate's `record` of its end in tier 2."""
         ending = "raised" if call.outcome.startswith(RAISED) else "returned"
-        facts = (("step", str(call.step)), ("ended", ending))
+        facts = (("step", str(call.step)), ("ended", ending if call.outcome else "cancelled"))
         return replace(record, detail=self._names.pop(call.step, ""), facts=facts)
 
     def _record(self, note: StepNote) -> None:
@@ -62,7 +62,7 @@ class StepAudit:
         if note.event != "began":
             event = AuditEvent.DONE
             function = EndStep.name
-            facts += (("ended", "returned" if note.event == "returned" else "raised"),)
+            facts += (("ended", "raised" if note.event == "missed" else note.event),)
         record = AuditRecord(
             at_ms=agent_context.host_context.wall_ms(),
             event=event,

@@ -133,6 +133,37 @@ def test_step_that_has_acted_is_not_repeated_and_only_it_is_said_to_have_run(tie
     assert posts(tiers, "acted") == [1, 1]
 
 
+@pytest.mark.parametrize("way", ["process", "thread"])
+def test_step_is_not_repeated_after_a_post_that_does_not_name_it(tiers, late_port, way):
+    code = f"""
+    import multiprocessing, threading
+    is_open, is_due, has_failed = (threading.Event() for _ in range(3))
+    def post():
+        urllib.request.urlopen(SITE + "/a/{way}-ofTIER", data=b"")
+    sender = threading.Thread(target=lambda: is_due.wait() and post())
+    if "{way}" == "thread":
+        sender.start()
+    def pay():
+        if is_due.is_set():
+            raise akshi.GiveUp("repeated")
+        is_open.wait()
+        is_due.set()
+        helper = sender
+        if "{way}" == "process":
+            (helper := multiprocessing.Process(target=post)).start()
+        helper.join()
+        has_failed.set()
+        http.fetch("http://127.0.0.1:{late_port}/a/mail")
+    def beside():
+        is_open.set()
+        has_failed.wait()
+    await asyncio.gather(akshi.step_async(beside), akshi.step_async(pay))
+    """
+    task = tiers[1].send(START + tiers[1].filled(code))
+    assert failure(task).task["why"].startswith("unavailable")
+    assert posts(tiers, f"{way}-of") == [0, 1]
+
+
 def test_repeatable_step_survives_a_kill_during_its_post_and_leaves_no_doubt(tiers, send):
     tasks = send("""
     @akshi.repeatable(within=3_600)
@@ -213,6 +244,21 @@ def test_refusal_is_not_repeated_even_if_a_library_hides_it(tiers, send):
     """)
     assert [type(failure(task)) for task in tasks] == [NotCompleted] * 2
     assert posts(tiers, "refused") == [1, 1]
+
+
+def test_timeline_does_not_show_a_step_that_timed_out_as_done(send):
+    tasks = send("""
+    async def quote():
+        await asyncio.sleep(600)
+    try:
+        await asyncio.wait_for(akshi.step_async(quote), 1)
+    except TimeoutError:
+        out = "list price"
+    """)
+    for task in tasks:
+        assert out_of(task) == "list price"
+        steps = [entry for entry in task.timeline() if entry["kind"] == "step"]
+        assert [(step["name"], step["status"]) for step in steps] == [("quote", "unfinished")]
 
 
 def test_tier_2_does_not_send_the_request_of_a_try_that_has_become_late(tiers):
