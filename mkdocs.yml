@@ -191,6 +191,7 @@ nav:
           - docs/spec/agent-abi.md
           - docs/spec/runner.md
           - docs/spec/cleanup.md
+          - docs/spec/events.md
           - docs/spec/approvals.md
           - docs/spec/labels.md
           - docs/spec/services.md

@@ -25,6 +25,7 @@ from sandbox.capabilities.confirmations import ConfirmationPort
 from sandbox.capabilities.conversation import ConversationPort
 from sandbox.capabilities.database import DatabasePort
 from sandbox.capabilities.entries import ConsumerPort
+from sandbox.capabilities.events import EventPort
 from sandbox.capabilities.http_fetch import HttpPort
 from sandbox.capabilities.inference.ask_model import ModelPort
 from sandbox.capabilities.journal import JournalPort
@@ -574,6 +575,7 @@ class Ports:
     devices: DevicePort | None = field(default=None, kw_only=True)
     run_terms: Callable[[bytes], RunTerms | None] | None = field(default=None, kw_only=True)
     consumers: ConsumerPort | None = field(default=None, kw_only=True)
+    events: EventPort | None = field(default=None, kw_only=True)
     records: Callable[[], RecordPort] | None = field(default=None, kw_only=True)  # loads lazily
     routes: Routes = field(default=CORE_ROUTES, kw_only=True)
     tracer: Tracer = OFF

@@ -13,6 +13,12 @@ def describe_subtask(entry: Mapping[str, Any]) -> str:
     return f"subtask {entry['id'][:8]} of agent {entry['name']} on {node}"
 
 
+def describe_awaited(entry: Mapping[str, Any]) -> str:
+    if entry["kind"] == "subtask":
+        return describe_subtask(entry)
+    return f"an event from {entry['name']}"
+
+
 def timeline_rows(
     entries: Sequence[Mapping[str, Any]], *, is_in_doubt: bool
 ) -> list[tuple[str, str, str]]:
@@ -38,6 +44,8 @@ def timeline_rows(
 def _describe(entry: Mapping[str, Any]) -> str:
     if entry["kind"] == "subtask":
         return describe_subtask(entry)
+    if entry["kind"] == "event":
+        return "an event" if entry["status"] == "sent" else f"wait for {describe_awaited(entry)}"
     if entry["kind"] in ("decision", "approval"):
         # The agent's text comes last, so that it cannot pass for the name of a voter.
         return f"{entry['kind']} {entry['detail']}".rstrip() + f": {entry['name']}"

@@ -52,6 +52,10 @@ class WaitMark:
     def encode(self) -> bytes:
         return _MARK + f"{self.began_ms} {self.rules}".encode()
 
+    @staticmethod
+    def is_in(stored: bytes) -> bool:
+        return stored[:1] == _MARK
+
     @classmethod
     def decode(cls, data: bytes) -> Self:
         began_ms, _, rules = data[1:].decode().partition(" ")

@@ -36,6 +36,7 @@ from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities import s3_fetch
 from sandbox.capabilities.base import AGENT_LEFT, Effect, NodeState, Unreadable, WaitTerms
 from sandbox.capabilities.durable_steps import BeginStep, EndStep
+from sandbox.capabilities.events import Notify, TakeEvent
 from sandbox.capabilities.records import PlannedCall, UpdateRecords
 from sandbox.capabilities.task import Next
 from sandbox.errors import (
@@ -737,6 +738,8 @@ def _may_change_outside(request: Request, stored: bytes) -> bool:
     """Return whether a call that stores `stored` may have an effect that outlasts a failed task."""
     function = request.function
     if function.effect is Effect.LOCAL:  # such as a subtask, which may do anything
+        if function is Notify or (function is TakeEvent and stored.startswith(b'o{"data"')):
+            return stored[:1] == b"o"
         return function.capability not in (None, Capability.JOURNAL) and stored[:1] == b"o"
     return stored == BEGUN and request.call.is_irreversible
 

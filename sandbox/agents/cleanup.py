@@ -30,6 +30,7 @@ from sandbox.capabilities.base import LONG_WAIT_MS, Effect, Unreadable
 from sandbox.capabilities.cleanup import Place
 from sandbox.capabilities.conversation import AskSender
 from sandbox.capabilities.durable_steps import BeginStep
+from sandbox.capabilities.events import AwaitEvent, Notify, TakeEvent
 from sandbox.capabilities.task import Wait
 from sandbox.errors import INVALID_INPUT, REJECTED_CODE, ActFailed, Fault, FaultCode
 from sandbox.gate import Answer, Request
@@ -49,8 +50,8 @@ CALLS_MAX: Final = 100  # that act or wait; enough to undo a workflow, but not t
 NOTICE: Final = "the task is being cancelled (call {})"
 NO_CLEANUP: Final = "the task is being cancelled (no cleanup)"
 # These may take days, so they are interrupted even in a handler. So is a long sleep.
-LONG_WAITS: Final = frozenset({DECISION})
-_STARTS_WORK: Final = (SendTask.name, BeginStep.name, "schedule.add-")
+LONG_WAITS: Final = frozenset({DECISION, TakeEvent.name, AwaitEvent.name})
+_STARTS_WORK: Final = (SendTask.name, BeginStep.name, Notify.name, "schedule.add-")
 _OWN_FAILURES: Final = ("guest-error", REJECTED_CODE, INVALID_INPUT)
 
 

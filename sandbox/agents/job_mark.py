@@ -11,6 +11,7 @@ import hashlib
 from typing import Final
 
 from sandbox.capabilities.base import Effect
+from sandbox.capabilities.events import Notify, TakeEvent
 from sandbox.gate import Request
 
 # The request hash under which the mark is stored.
@@ -41,4 +42,4 @@ def may_act(request: Request) -> bool:
     """Return whether a call may have side effects outside the workspace, such as a subtask."""
     function = request.function
     is_stored = function.capability is not None and function.effect in {Effect.LOCAL, Effect.STAGED}
-    return is_stored or request.call.is_irreversible
+    return is_stored or function in (Notify, TakeEvent) or request.call.is_irreversible

@@ -2,7 +2,7 @@
 
     its message, replies ─▶ ┌──────┐ ◀─▶ journal, database, MCP server state
     its conversation ─────▶ │ task │ ◀─▶ subtasks
-    sources ──────────────▶ └──────┘ ◀─▶ a native agent's process and workspace
+    sources, events ──────▶ └──────┘ ◀─▶ a native agent's process and workspace
 
 A store is labeled before data is written to it. A task's label is persisted just before the guest
 receives a result, and no earlier, so that calls started together by an untainted task need no
@@ -238,6 +238,9 @@ class LabelTracker:
     def _carried(self, carrier: Carrier | None, number: int, answer: str) -> Label:
         if carrier is None or answer in ("", "null", "true", "[]"):
             return CLEAN
+        if carrier is Carrier.EVENT:  # the event is gone, but taking it has stored its label here
+            stored = self._port.of_task(self._task.id)
+            return CLEAN if stored is None else stored.label
         if carrier is Carrier.HISTORY:
             return self._port.of_history(self._task.id, self._rules)
         if carrier is Carrier.SUBTASK:

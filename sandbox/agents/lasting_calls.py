@@ -48,7 +48,7 @@ def is_lasting(request: Request) -> bool:
     return (
         function.effect is Effect.OUTSIDE
         or function.capability in (Capability.A2A, Capability.MCP)
-        or function.name in ("task.ask", "task.wait")
+        or function.name in ("task.ask", "task.wait", "event.await")
         or request.hash.startswith(RETRY_MARK)
     )
 

@@ -5,7 +5,7 @@ shared through the `TaskContext`.
 """
 
 import math
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -26,9 +26,11 @@ from sandbox.capabilities.base import (
     WaitTerms,
 )
 from sandbox.capabilities.confirmations import IS_CALL_APPROVED
+from sandbox.capabilities.records import UpdateRecords
 from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.gate import Request, decide, holds
 from sandbox.hostcall import WaitingClient, answer_bytes_max
+from sandbox.pacing.race import result_unless
 from sandbox.ports import Grants
 from sandbox.rules import destinations
 from sandbox.rules.budget import KILL_SWITCH, Money
@@ -318,6 +320,26 @@ class OpenHostCall:
 
     def give_up(self, number: int) -> None:
         self._shared.given_up[number].set()
+
+    async def unless_given_up(self, wait: Callable[[], Awaitable[str]]) -> str | None:
+        if self.caller is None:
+            return await wait()
+        return await result_unless(wait, self.caller.wait_closed)
+
+    def require_may_leave(self) -> None:
+        shared = self._shared
+        shared.steps.require_may_decide()
+        if shared.worker_lease is None:
+            return
+        # Keeping the lock would block the task that brings the event. Releasing it would let the
+        # replay stage these writes again, although the data that they were based on has changed.
+        attempt = shared.worker_lease.attempt
+        if attempt.has_staged_sql or (shared.has_turn and UpdateRecords.name in attempt.called):
+            why = (
+                "the task has written to its database or its records, so it cannot wait for an "
+                "event; move the write after the wait"
+            )
+            raise ActFailed(FaultCode.INVALID, why)
 
     def next_ended(self) -> str | None:
         return next((str(number) for number in self._shared.ended), None)

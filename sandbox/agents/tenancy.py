@@ -28,6 +28,7 @@ from sandbox.agents.attempt import Attempt
 from sandbox.agents.worker_session import KillReason, WorkerSession
 from sandbox.capabilities.base import LONG_WAIT_MS
 from sandbox.capabilities.durable_steps import BeginStep
+from sandbox.capabilities.events import AwaitEvent, TakeEvent
 from sandbox.errors import PortRefused
 from sandbox.pacing.backoff import Backoff
 from sandbox.rules.approvals import DECISION
@@ -37,8 +38,8 @@ from sandbox.runtimes.base import ProgramWorker
 PARK_BACKOFF: Final = Backoff(0.25, 4.0, jitter=0)
 SHARED_POLL_S: Final = 0.02
 PARK_AFTER_MS: Final = 60_000  # an import takes seconds, which is little beside such a wait
-PARKED_WAITS: Final = frozenset({"task.ask", "task.wait", "a2a.wait"})
-DURABLE_CALLS: Final = frozenset({BeginStep.name, DECISION})
+PARKED_WAITS: Final = frozenset({"task.ask", "task.wait", "a2a.wait", AwaitEvent.name})
+DURABLE_CALLS: Final = frozenset({BeginStep.name, DECISION, TakeEvent.name})
 
 
 @dataclass(eq=False, repr=False)

@@ -7,7 +7,7 @@ goes through `CallContext`, so functions can be tested without a node.
 
 import inspect
 from annotationlib import Format
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -493,6 +493,14 @@ class CallContext(Protocol):
 
     def give_up(self, number: int) -> None:
         """Withdraw the approval request of the started call `number`, now or once it is made."""
+        ...
+
+    async def unless_given_up(self, wait: Callable[[], Awaitable[str]]) -> str | None:
+        """Return the result of `wait`, or None as soon as the agent gives this call up."""
+        ...
+
+    def require_may_leave(self) -> None:
+        """Raise ActFailed if the task's writes would keep it from being parked for a long wait."""
         ...
 
     def next_ended(self) -> str | None:

@@ -301,6 +301,7 @@ NO_EXIT: Final = Egress(Reach.STAYS)
 class Carrier(StrEnum):
     """The kinds of host call result that carry their own list of untrusted and private sources."""
 
+    EVENT = "event"
     HISTORY = "history"
     REPLY = "reply"
     SUBTASK = "subtask"
@@ -319,8 +320,8 @@ class Flow:
             that store's label.
         writes: The name of the agent's data store that the call writes, or empty. That store
             inherits the task's label.
-        carrier: The kind of result, if it has a label of its own: conversation history, a reply or
-            a subtask's result.
+        carrier: The kind of result, if it has a label of its own: conversation history, a reply,
+            an event or a subtask's result.
         on_failure: The label of an error, if it differs from `source`.
     """
 

@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from identity.envelope import Author, Envelope, Kind, own_payload
+from identity.keys import Did
 from sync.clock import Boot, ClockStep, Moment, is_correction
 from sync.errors import MalformedTask
 from sync.hook import Hook
@@ -230,10 +231,13 @@ class TaskEngine:
                 self.receiver.agent_stopped(agent)
                 return []
             case AgentRemoved(agent, why):
+                self._store.events.delete_of_agent(agent)
                 return self.receiver.agent_removed(agent, why, now)
             case TrustLost(peer, is_final):
                 self._sweep_at = min(self._sweep_at, now.mono_s + _FREE_PAUSE_S)
                 self.on_trust_lost()
+                if is_final:
+                    self._store.events.delete_of_party(str(Did(peer)))
                 return self.receiver.trust_lost(peer, now, is_final=is_final)
             case RightsChanged(peer):
                 return self.receiver.rights_changed(peer, now)

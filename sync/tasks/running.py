@@ -251,6 +251,10 @@ class RunningTasks:
         )
         return bool(self._db.value(sql, (task_id, _HAS_ACTED, FINISHED_SQL)))
 
+    def note_act(self, task_id: bytes) -> None:
+        """Make `has_acted` true, in the transaction of a local call that cannot be undone."""
+        self.set_in_doubt(task_id, _HAS_ACTED, is_in_doubt=True)
+
     def has_doubt(self, task_id: bytes, number: int) -> bool:
         sql = "SELECT 1 FROM task_calls_in_doubt WHERE task_id = ? AND number = ?"
         return bool(self._db.value(sql, (task_id, number)))

@@ -201,17 +201,19 @@ class TimelineEntry(TypedDict):
     Attributes:
         at_ms: when it began.
         kind: an `approval` is a request to allow a call. A `gap` ends a timeline that is too long.
-        name: the step's function, the request's summary, the host function, or the subtask's agent.
+        name: the step's function, the request's summary, the host function, the subtask's agent,
+            or the sender of an awaited event.
         status: running, done or failed. A step may also be unfinished, a call refused or unknown,
             and a subtask awaited, rejected, cancelled or unknown. A decision or an approval is
-            waiting, approved, denied, expired or withdrawn.
+            waiting, approved, denied, expired or withdrawn. An event is sent or awaited, or the
+            wait for it has ended.
         detail: who answered the request, the call's target, or the subtask's title.
         id: the ID of the request or the subtask.
         node: the name of the subtask's node; `self` is this node.
     """
 
     at_ms: int
-    kind: Literal["step", "decision", "approval", "call", "subtask", "gap"]
+    kind: Literal["step", "decision", "approval", "call", "subtask", "event", "gap"]
     name: str
     status: str
     detail: str
@@ -873,7 +875,7 @@ async def spans(tasks: TaskService, task_id: TaskId) -> list[TaskSpan]:
 
 @operations.reads(timeout_s=60.0)
 async def timeline(tasks: TaskService, task_id: TaskId) -> list[TimelineEntry]:
-    """Return a task's steps, decisions, approvals, calls and subtasks, oldest first.
+    """Return a task's steps, decisions, approvals, calls, events and subtasks, oldest first.
 
     Only the node that runs the task has them. Any other node returns an empty list.
     """

@@ -1,4 +1,4 @@
-"""Merge a task's audit records, approval requests and subtasks into its timeline.
+"""Merge a task's audit records, approval requests, events and subtasks into its timeline.
 
 Everything comes from this node's own records, so the node that sent a task learns nothing here
 about what the agent's node did.
@@ -17,18 +17,21 @@ from akshi_mesh.features.audit import operations as audit
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.features.task.operations import TimelineEntry
 from akshi_mesh.features.task.outcome import outcome_of
+from identity.errors import IdentityError
 from identity.keys import Did
+from sandbox.agents.answers import WaitMark
 from sandbox.agents.supervisor import Supervisor
 from sandbox.capabilities import FUNCTIONS
 from sandbox.capabilities.base import Effect
 from sandbox.capabilities.durable_steps import BeginStep, EndStep
+from sandbox.capabilities.events import AwaitEvent, Notify
 from sandbox.rules.approvals import DECISION
 from sandbox.rules.postgres_admission import USE_FUNCTION
 from sync.errors import UnknownTask
 from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView
 
-_Kind = Literal["step", "approval", "call", "subtask", "gap"]
+_Kind = Literal["step", "approval", "call", "subtask", "event", "gap"]
 RECORDS_MAX: Final = 5_000  # room for the 1,000 steps that tier 1 reports, and their calls
 SUBTASKS_MAX: Final = 1_000
 LATE_MS: Final = 60_000  # an interrupted call may get its last record after its task has ended
@@ -40,8 +43,8 @@ _OF_APPROVALS: Final = {
     "withdrawn": "withdrawn",
 }
 _OF_CALLS: Final = frozenset({"allowed", "done", "failed", "unknown", "refused"})
-# These only concern the task itself, or are shown as its subtasks.
-_UNSHOWN: Final = ("task.", "step.", "a2a.send", "a2a.wait")
+# These only concern the task itself, or are shown as its events and subtasks.
+_UNSHOWN: Final = ("task.", "event.", "step.", "a2a.send", "a2a.wait")
 
 
 @dataclass(eq=False, repr=False)
@@ -70,6 +73,7 @@ class TaskTimelines:
         # The records of a parent and of a subtask may mention each other.
         own = [line for line in lines if line["task_id"] == task_id.hex()]
         entries = entries_of(own, is_ended=view.is_ended)
+        entries += self._events(task_id, own)
         for entry in entries:
             if entry["kind"] in ("decision", "approval"):
                 await self._describe_request(entry)
@@ -99,6 +103,26 @@ class TaskTimelines:
                     for vote in votes
                 )
                 entry["detail"] = f"by {', '.join(said)}"
+
+    def _events(self, task_id: bytes, lines: Iterable[AuditLine]) -> list[TimelineEntry]:
+        """Return an entry for each event that the task has sent, and for each wait for one."""
+        entries: dict[int, TimelineEntry] = {}  # each attempt audits an open wait again
+        for line in lines:
+            number = line["number"]
+            if line["function"] == Notify.name and line["event"] == "done":
+                entries[number] = _entry(line["at_ms"], "event", "", "sent")
+            elif line["function"] == AwaitEvent.name and line["event"] == "allowed":
+                stored = self.node.tasks.running.recall(task_id, number)
+                status = "awaited" if stored and WaitMark.is_in(stored.answer) else "ended"
+                entry = _entry(line["at_ms"], "event", self._name_of(line["detail"]), status)
+                entries.setdefault(number, entry)
+        return list(entries.values())
+
+    def _name_of(self, party: str) -> str:
+        did, slash, client = party.partition("/")
+        with suppress(IdentityError):  # the agent wrote it
+            return self.node.name_of(Did.parse(did).public_key) + slash + client
+        return party
 
     def _awaited(self, view: TaskView) -> Collection[bytes]:
         """Return the keys of the events that a task waits for, whether parked or in memory."""

@@ -21,7 +21,7 @@ from akshi_mesh.features.task.outcome import outcome_of
 from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import MARK, TRACEBACK, escape_text
 from akshi_mesh.presentation.questions import reply_command
-from akshi_mesh.presentation.timeline import describe_subtask, timeline_rows
+from akshi_mesh.presentation.timeline import describe_awaited, timeline_rows
 from akshi_mesh.storage.reason_texts import missing_right_in, missing_scope_in, missing_trust_in
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.transport.limits import THROUGH
@@ -207,9 +207,9 @@ def received(facts: Facts, peer: str) -> list[str]:
 
 
 def _insights(view: TaskView, timeline: Sequence[TimelineEntry]) -> list[str]:
-    """Return unescaped lines on a task's awaited subtasks, stage, outcome and timeline."""
+    """Return unescaped lines on what a task awaits, and on its stage, outcome and timeline."""
     awaited = [entry for entry in timeline if entry["status"] == "awaited"]
-    lines = [f"it waits for {describe_subtask(entry)}" for entry in awaited[:AWAITED_MAX]]
+    lines = [f"it waits for {describe_awaited(entry)}" for entry in awaited[:AWAITED_MAX]]
     if len(awaited) > AWAITED_MAX:
         lines.append(f"it waits for {human.plural(len(awaited) - AWAITED_MAX, 'more subtask')}")
     if view.stage and view.state is not TaskState.COMPLETED:

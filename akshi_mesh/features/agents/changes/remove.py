@@ -59,6 +59,7 @@ def remove(
         commit(edit)
         node.reload()
         node.forget(name)
+        node.on_loop(node.records.forget_events, name)
     if deployer:  # otherwise a deployer could fill the disk by cycling through agent names
         node.on_loop(node.records.forget_previous, name)
         PackageStore(node.home, name).prune(agent.path for agent in node.last_config().agents)

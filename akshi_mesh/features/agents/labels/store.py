@@ -65,13 +65,13 @@ class LabelStore:
         if row is None:
             return None
         provenance = (LabelStep(a, tuple(b), tuple(c), d) for a, b, c, d in json.loads(row[1]))
-        return TaskLabel(_read(row[0]), tuple(provenance))
+        return TaskLabel(label_from(row[0]), tuple(provenance))
 
     def of_sealed(self, task_id: bytes) -> Label | None:
         """Return the label that a task or post has in its conversation, or None if it has none."""
         sql = "SELECT label FROM task_labels WHERE task_id = ? AND conversation NOT NULL"
         text = self._db.value(sql, (task_id,))
-        return None if text is None else _read(text)
+        return None if text is None else label_from(text)
 
     def keep(self, task_id: bytes, state: TaskLabel, *, conversation: bytes | None = None) -> None:
         """Merge `state` into a task's stored data-flow label.
@@ -84,7 +84,7 @@ class LabelStore:
             self._db.execute(
                 "INSERT INTO task_labels VALUES (?1, ?2, ?3, ?4) ON CONFLICT DO UPDATE"
                 " SET label = ?2, way = ?3, conversation = coalesce(?4, conversation)",
-                (task_id, _written(old.label | state.label), provenance, conversation),
+                (task_id, text_of(old.label | state.label), provenance, conversation),
             )
 
     async def erase(self, _peer: bytes, task_id: bytes) -> None:
@@ -104,7 +104,7 @@ class LabelStore:
         )
         label = CLEAN
         for (text,) in rows:
-            label |= otherwise if text is None else _read(text)
+            label |= otherwise if text is None else label_from(text)
         return label
 
     # --- stores -----------------------------------------------------------------------------------
@@ -115,7 +115,7 @@ class LabelStore:
         The keys are `journal`, `database` and `mcp:SERVER`.
         """
         sql = "SELECT store, label FROM store_labels WHERE agent = ? ORDER BY store"
-        return {store: _read(text) for store, text in self._db.rows(sql, (agent,))}
+        return {store: label_from(text) for store, text in self._db.rows(sql, (agent,))}
 
     def of_store(self, agent: str, store: str) -> Label | None:
         """Return the data-flow label of an agent's journal, database or MCP server.
@@ -124,7 +124,7 @@ class LabelStore:
         """
         sql = "SELECT label FROM store_labels WHERE agent = ? AND store = ?"
         text = self._db.value(sql, (agent, store))
-        return None if text is None else _read(text)
+        return None if text is None else label_from(text)
 
     def mark(self, agent: str, store: str, label: Label) -> None:
         """Merge `label` into the data-flow label of an agent's journal, database or MCP server."""
@@ -186,7 +186,7 @@ class LabelStore:
         # Only the journal shares node.db with its label. For other stores, fsync first, so that a
         # power loss cannot leave data without its label.
         with self._db.joined(fsync=store != JOURNAL and label != CLEAN):
-            row = (agent, store, _written(label))
+            row = (agent, store, text_of(label))
             self._db.execute("REPLACE INTO store_labels VALUES (?, ?, ?)", row)
 
 
@@ -199,13 +199,13 @@ def copy_store_labels(database: Database, copy: Database) -> None:
     """Merge the data-flow labels of agents' stored data from `database` into its backup `copy`."""
     if database.has_table("store_labels"):
         for agent, store, text in database.rows("SELECT agent, store, label FROM store_labels"):
-            LabelStore(copy).mark(agent, store, _read(text))
+            LabelStore(copy).mark(agent, store, label_from(text))
 
 
-def _written(label: Label) -> str:
+def text_of(label: Label) -> str:
     return json.dumps([sorted(label.outside), sorted(label.private), *sorted(label.narrowed)])
 
 
-def _read(text: str) -> Label:
+def label_from(text: str) -> Label:
     outside, private, *narrowed = json.loads(text)
     return Label(frozenset(outside), frozenset(private), narrowed=frozenset(map(tuple, narrowed)))

@@ -30,6 +30,7 @@ from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import MalformedInput
 from sync.storage.database import Database
+from sync.tasks.early_events import EarlyEvents
 
 TABLE: Final = """
 CREATE TABLE IF NOT EXISTS agent_records (
@@ -127,6 +128,12 @@ class AgentRecords:
             with self._database.transaction(fsync=True):
                 sql = "DELETE FROM agent_records WHERE agent = ? AND kind = 'stopped'"
                 self._database.execute(sql, (agent,))
+
+    def forget_events(self, agent: str) -> None:
+        """Delete a removed agent's events, which a new agent with its name must not receive."""
+        if self._database.has_table("task_events"):
+            with self._database.transaction(fsync=True):
+                EarlyEvents(self._database).delete_of_agent(agent)
 
     def has(self, agent: str) -> bool:
         """Return whether the database has a package or deployment record for `agent`."""

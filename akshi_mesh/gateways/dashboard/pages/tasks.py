@@ -49,6 +49,8 @@ FILTERS: Final[dict[str, tuple[str, dict[str, Any]]]] = {
 _BADGES: Final = {
     "done": ("fine", "done"),
     "approved": ("fine", "approved"),
+    "sent": ("fine", "done"),
+    "ended": ("fine", "ended"),
     "running": ("fine", "in progress"),
     "awaited": ("fine", "in progress"),
     "waiting": ("you", "waiting for you"),
@@ -384,7 +386,8 @@ def _steps(
 ) -> list[LineStep]:
     """Return the table rows of a task's timeline, oldest first.
 
-    They are the steps and decisions in `entries`, and the `calls` of the task and its subtasks.
+    They are the steps, decisions and events in `entries`, and the `calls` of the task and its
+    subtasks.
 
     Times are relative to `began`. If the agent reported its own progress steps (`has_steps`),
     progress calls are omitted and downloads are collapsed into one row.
@@ -396,7 +399,7 @@ def _steps(
     steps = [
         (entry["at_ms"], _entry_row(entry, spans[0].agent, began))
         for entry in entries
-        if entry["kind"] in ("step", "decision", "gap")
+        if entry["kind"] in ("step", "decision", "event", "gap")
     ]
     if has_steps:
         calls, folded = fold_downloads([call for call in calls if call.function != "task.progress"])
@@ -431,6 +434,8 @@ def _steps(
 
 def _entry_row(entry: TimelineEntry, agent: str, began: int) -> LineStep:
     what = {"step": "ran the step", "decision": "asked for a decision"}.get(entry["kind"], "")
+    if entry["kind"] == "event":
+        what = "stored an event" if entry["status"] == "sent" else "waited for an event from"
     if entry["detail"]:  # the voters precede the agent's text, which could imitate them
         what += f", answered {entry['detail']}:"
     after = took(max(0, entry["at_ms"] - began))

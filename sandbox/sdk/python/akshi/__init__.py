@@ -60,6 +60,7 @@ from akshi._a2a import a2a
 from akshi._agent import agent, typed
 from akshi._approval import approval, approval_async
 from akshi._database import database
+from akshi._events import notify, receive, receive_async
 from akshi._files import files
 from akshi._filesystem import filesystem
 from akshi._http import http
@@ -139,6 +140,9 @@ __all__ = [
     "inference",
     "journal",
     "mcp",
+    "notify",
+    "receive",
+    "receive_async",
     "records",
     "repeatable",
     "sleep",

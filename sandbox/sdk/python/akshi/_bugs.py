@@ -19,6 +19,7 @@ _LASTING = (
     *(_a2a.send, _a2a.cancel, _inference.prompt, _mcp.call_tool, _spend.charge),
     *(_task.ask, _task.wait),
 )
+_LASTING_PATHS = ("/decide", "/notify", "/take-event")
 _HANDLED = "_akshi_is_handled"
 
 
@@ -37,7 +38,7 @@ def note_call(function: object, *arguments: Any) -> None:
         note_call(*arguments)
     elif function is _http_fetch.fetch:
         url = str(json.loads(arguments[0]).get("url"))
-        if ".akshi.internal/" not in url or url.endswith("/decide"):
+        if ".akshi.internal/" not in url or url.endswith(_LASTING_PATHS):
             note_act()
     elif function in _LASTING:
         note_act()

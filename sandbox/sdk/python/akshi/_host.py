@@ -52,7 +52,7 @@ _is_in_step = ContextVar("akshi_step", default=False)
 _current_try: ContextVar[Any] = ContextVar("akshi_try", default=None)  # see `_step_calls`
 _has_turn = ContextVar("akshi_turn", default=False)  # in the thread of a `NAME_async` call
 # A task that uses one of these is likely to run again, so its order is worth recording.
-_LASTING = ("approval", "ask", "receive", "sleep")
+_LASTING = ("approval", "ask", "sleep")
 
 
 class runtime:

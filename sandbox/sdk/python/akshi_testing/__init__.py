@@ -14,8 +14,8 @@ A host function without a handler raises the fault `capability-denied`. The func
 `akshi.task` need no handlers: pass the history and replies to `ask`, then inspect the host's
 `questions`, `written` and `progress`.
 
-As on a node, a task runs again from its start after each wait for a decision, a reply, a subtask or
-a sleep of five seconds. It gets the results of its earlier calls and steps, and fails as
+As on a node, a task runs again from its start after each wait for a decision, a reply, an event, a
+subtask or a sleep of five seconds. It gets the results of its earlier calls and steps, and fails as
 `nondeterministic` if it makes other calls. A sleep or a timeout takes no real time, because the
 mock host advances the clock of `akshi.task.now` instead.
 """
@@ -44,6 +44,7 @@ from akshi_testing._abi import (
 )
 from akshi_testing._agents import Agents, MockAgents
 from akshi_testing._clock import Clock
+from akshi_testing._events import Events
 from akshi_testing._files import file_parts
 from akshi_testing._host import Approves, Host
 from akshi_testing._loading import import_sdk, imported, native_libraries, note_tier_2
@@ -61,6 +62,7 @@ def host(
     journal: bool = False,
     agents: Agents | None = None,
     approves: Approves | None = None,
+    events: Events = (),
 ) -> Host:
     """Reset the mock host with new `handlers`, and return it. Call this in each test.
 
@@ -79,6 +81,10 @@ def host(
     `approves` answers `akshi.approval`. It is a bool, an `akshi.Approval` with a note, `SILENT`, or
     a function of the summary and the data that returns one of these. To deny with a note, the
     function raises `akshi.NotApproved("no", note)`.
+
+    `events` answers `akshi.receive`. It is a list with the data of each event in turn, or a
+    function of the key and the sender that returns the data. With `SILENT`, or after the list's
+    end, the wait times out. The host's `notified` has what the agent passed to `akshi.notify`.
     """
     _enter_test()
     wanted = {"database": database, "journal": journal}
@@ -88,6 +94,7 @@ def host(
     if agents is not None:
         _HOST.handlers = {**MockAgents(agents, _HOST._elapse).handlers(), **_HOST.handlers}
     _HOST._approves = approves
+    _HOST._events.use(events)
     _HOST._clock = Clock()
     _HOST.calls.clear()
     _HOST.begin()

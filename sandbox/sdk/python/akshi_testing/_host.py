@@ -21,6 +21,7 @@ from akshi_testing._abi import (
     url_of,
 )
 from akshi_testing._clock import Clock
+from akshi_testing._events import AWAIT_EVENT, EVENT_URLS, MockEvents
 from akshi_testing._files import BLOBS, READ_PART, read_text, transfer_blob
 from akshi_testing._loading import import_sdk
 from akshi_testing._replay import STEP, Parked, ReplayLog, StepLog
@@ -58,6 +59,7 @@ class Host:
         written: The text that the agent streamed during the last task.
         decisions: The `(summary, data)` of each `akshi.approval` during the last task.
         progress: The texts of `akshi.task.progress` during the last task.
+        notified: The `(key, data)` of each `akshi.notify` during the last task.
     """
 
     def __init__(self) -> None:
@@ -67,6 +69,7 @@ class Host:
         self._storage: Any = None
         self._blobs: list[bytearray] | None = None  # only during `request`, or `ask` with files
         self._approves: Approves | None = None
+        self._events = MockEvents(self._elapse, lambda: self._clock.now_ms())  # noqa: PLW0108 - `host` replaces the clock
         self._log: ReplayLog | None = None  # only while a task runs
         self._steps = StepLog()
         self._clock = Clock()
@@ -105,6 +108,7 @@ class Host:
         self.written = ""
         self.decisions: list[tuple[str, Any]] = []
         self.progress: list[str] = []
+        self.notified = self._events.begin_task()
         self._history = [message_of(text, is_user=not at % 2) for at, text in enumerate(history)]
         self._replies = list(replies)
 
@@ -207,6 +211,8 @@ class Host:
     def _perform(self, name: str, arguments: tuple[Any, ...], url: str) -> str:
         if name not in self.handlers and (answer := self._answer_task(name, arguments)) is not None:
             return answer
+        if url in EVENT_URLS:
+            return self._events.answer(url, json.loads(_body_of(arguments[0])))
         if url == _DECIDE:
             return self._decide(*json.loads(_body_of(arguments[0])))
         self.calls.append((name, arguments))
@@ -325,7 +331,7 @@ def _is_wait(name: str, arguments: tuple[Any, ...], url: str) -> bool:
             return bool(arguments[1])
         case "task.ask":
             return not arguments[0].startswith('{"withdraw"')
-    return url == _DECIDE
+    return url in (_DECIDE, AWAIT_EVENT)
 
 
 def _nondeterministic(call: str) -> Failed:

@@ -152,7 +152,8 @@ def _start(task: RunnerTask, function: str, *arguments: Any) -> Future[Any]:
 
 def _may_wait(function: str, arguments: Sequence[Any]) -> bool:
     if function == _FETCH:
-        return ".akshi.internal/" not in arguments[0][:48]
+        start = arguments[0][:48]
+        return ".akshi.internal/" not in start or start.endswith('/await-event"')
     return function in STARTABLE or function == "task.wait"
 
 
