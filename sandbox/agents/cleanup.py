@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from sandbox.capabilities.a2a import RelayQuestion, SendTask, WaitForTasks
-from sandbox.capabilities.base import LONG_WAIT_MS, Effect, Unreadable
+from sandbox.capabilities.base import LONG_WAIT_MS, Effect
 from sandbox.capabilities.cleanup import Place
 from sandbox.capabilities.conversation import AskSender
 from sandbox.capabilities.durable_steps import BeginStep
@@ -34,6 +34,7 @@ from sandbox.capabilities.events import AwaitEvent, Notify, TakeEvent
 from sandbox.capabilities.task import Wait
 from sandbox.errors import INVALID_INPUT, REJECTED_CODE, ActFailed, Fault, FaultCode
 from sandbox.gate import Answer, Request
+from sandbox.pacing import alarm
 from sandbox.ports import AttemptCancelled, AttemptCompleted, AttemptFailed, Outcome
 from sandbox.rules.approvals import DECISION
 
@@ -80,6 +81,19 @@ class _Refused:
     was_sent: bool
 
 
+@dataclass(frozen=True, slots=True)
+class _Alarm:
+    """Wakes the prompts and the database guards at `deadline_s`. Implements `Watched`."""
+
+    deadline_s: float
+
+    def expire(self) -> None:
+        pass
+
+    def abandon(self) -> None:
+        alarm.ring()
+
+
 class Cleanup:
     """One attempt's part in its task's cleanup. Implements `CleanupJudge`.
 
@@ -122,10 +136,13 @@ class Cleanup:
         self._start_clock()
         for call in self._context.calls.values():
             if call.leeway is not None:
-                call.leeway = Leeway.FINISH if call.is_sent else self._leeway_in_step(call)
+                # A prompt changes nothing, and costs money for as long as it runs.
+                may_finish = call.is_sent and not call.request.function.is_repeatable
+                call.leeway = Leeway.FINISH if may_finish else self._leeway_in_step(call)
                 call.is_woken = True  # in case the task is parked before the call has run
         for scope, call in self._scopes.items():
             scope.deadline = self._cut_s(call)
+        alarm.ring()
         if self._became_due is not None:
             self._became_due.set()
 
@@ -194,7 +211,7 @@ class Cleanup:
         request = call.request
         steps = self._context.steps
         is_notice = isinstance(answer, Fault) and answer.why.endswith(NOTICE.format(call.number))
-        if steps.open and _is_irreversible(request) and not is_notice:
+        if steps.open and request.call.is_irreversible and not is_notice:
             self._changing_steps.add(steps.step_of(call.number))
         if not self.is_due:
             return
@@ -216,6 +233,7 @@ class Cleanup:
         if self._finish_by_s is None:
             self._finish_by_s = trio.current_time() + FINISH_S
             self._context.set_last_limit(FINISH_S + self._context.agent.wall_clock_s)
+            self._context.agent_context.host_context.deadlines.add(_Alarm(self._finish_by_s))
         return self._finish_by_s
 
     @property
@@ -229,7 +247,7 @@ class Cleanup:
         if found is None:
             raise ActFailed(FaultCode.INVALID, f"call {refused} was not refused for a cancellation")
         request = found.request
-        if place == Place.OTHER or (found.was_sent and _is_irreversible(request)):
+        if place == Place.OTHER or (found.was_sent and request.call.is_irreversible):
             return Verdict.RAISE
         if place == Place.RESULT:
             return Verdict.RESULT if isinstance(request.call, WaitForTasks) else Verdict.RAISE
@@ -272,7 +290,8 @@ class Cleanup:
         lease = context.worker_lease
         if self._finish_by_s is None or not self._is_step_late or lease is None:
             return
-        if lease.postgres is not None and not lease.shares_process:
+        if lease.postgres is not None and lease.postgres.is_busy and not lease.shares_process:
+            self._is_cut_off = True
             lease.postgres.abort_busy()
 
     @property
@@ -327,12 +346,8 @@ def _acts_or_waits(request: Request) -> bool:
     )
 
 
-def _is_irreversible(request: Request) -> bool:
-    return not isinstance(request.call, Unreadable) and request.call.is_irreversible
-
-
 def _may_change(request: Request) -> bool:
-    return _is_irreversible(request) or request.function.name.startswith(_STARTS_WORK)
+    return request.call.is_irreversible or request.function.name.startswith(_STARTS_WORK)
 
 
 def _asks_sender(request: Request) -> bool:

@@ -66,14 +66,18 @@ class Deadlines:
     @contextmanager
     def watch(self, session: Watched) -> Iterator[None]:
         """Kill the worker of `session` if its deadline passes during the `with` block."""
-        with self._changed:
-            self._watched.add(session)
-        self.moved(session.deadline_s)
+        self.add(session)
         try:
             yield
         finally:
             with self._changed:
                 self._watched.discard(session)
+
+    def add(self, session: Watched) -> None:
+        """Watch `session` until its deadline."""
+        with self._changed:
+            self._watched.add(session)
+        self.moved(session.deadline_s)
 
     def moved(self, deadline_s: float) -> None:
         """Tell the deadline thread that a task's deadline is now `deadline_s`.

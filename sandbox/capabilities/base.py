@@ -756,6 +756,10 @@ class Unreadable(HostCall):
 
     why: str
 
+    @property
+    def is_irreversible(self) -> bool:
+        return False
+
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - override
         return Deny(FaultCode.INVALID, self.why)
 

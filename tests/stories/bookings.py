@@ -63,6 +63,10 @@ def stubborn(key):
                 pass
     return "done"
 
+def prompting(key):
+    with booked(key):
+        akshi.inference.prompt(key)
+
 def napping(key):
     with booked(key):
         post(key, "ready")
@@ -209,7 +213,7 @@ def answer(order: list[str]) -> str:
 _SETTINGS = """
 tier = {tier}
 labels = false
-capabilities = {{ http_fetch = true, a2a = true }}
+capabilities = {{ http_fetch = true, a2a = true, inference = true }}
 peers.allowed = ["self/shop"]
 endpoints.allowed = ["private {site}"]
 approval.http_fetch = false
@@ -300,9 +304,18 @@ class Agency:
         self.node.start(listen=self.node.address)
 
 
+_ROUTE = """
+[[router.routes]]
+name = "local"
+provider = "openai"
+model = "slow"
+base_url = "{site}/wait/model"
+"""
+
+
 def agents_in(at, site):
     """Write the agents' files into the folder `at`, and return their configuration."""
-    config = ""
+    config = _ROUTE.format(site=site.url)
     sources = {"plain": _PLAIN, "async": _ASYNC}
     agents = [(f"{name}{tier}", tier, sources[name]) for name in sources for tier in (1, 2)]
     for name, tier, source in [*agents, ("shop", 1, _SHOP)]:

@@ -41,6 +41,15 @@ def test_task_that_waits_for_a_decision_leaves_its_with_block(agency, tier):
 
 
 @tiers
+def test_task_that_waits_for_a_model_unbooks(agency, tier):
+    agency.site.gates.pop("model/chat/completions", None)
+    booking = agency.send(f"plain{tier}", "prompting")
+    agency.site.wait_reached("model/chat/completions")
+    booking.task.cancel()
+    assert (booking.ending(), booking.posts) == (CLEAN, ["book", "unbook"])
+
+
+@tiers
 def test_sleeping_task_unbooks(agency, tier):
     booking = agency.send(f"plain{tier}", "napping")
     booking.wait_posts("ready")

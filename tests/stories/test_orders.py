@@ -410,7 +410,19 @@ def test_order_that_is_cancelled_after_a_finished_step_names_it_and_has_no_doubt
     shop.node.must("task", "cancel", task.id)
     cancelled = failure(task)
     assert type(cancelled) is NotCompleted
-    assert "not undone: run" in cancelled.task["why"]
+    assert cancelled.task["why"].endswith("; steps that ran: run")
+
+
+def test_order_that_is_cancelled_deletes_its_row_in_a_step_of_its_cleanup(shop):
+    book = f"once({insert('undone')})"
+    unbook = """once("DELETE FROM orders WHERE item = 'undone'")"""
+    code = f"in_step({book!r})\ntry: decide('undone of 1')\nfinally: in_step({unbook!r})"
+    task = own(shop, f"exec({code!r})")
+    request_for(shop, "undone")
+    assert shop.orders("undone") == 1
+    shop.node.must("task", "cancel", task.id)
+    assert type(failure(task)) is NotCompleted
+    assert shop.orders("undone") == 0
 
 
 def test_order_that_is_cancelled_inside_its_second_step_is_in_doubt(shop):

@@ -318,11 +318,12 @@ def warning_after_cancel(tier, code, agent):
 def test_cancelled_task_learns_of_it_and_its_waits_end(tier):
     code = """
         akshi.task.log("debug", "waiting")
-        while not akshi.task.is_cancelled():
-            fault(akshi.task.wait, 50)
-        akshi.task.log("warning", fault(akshi.task.wait, 60_000))
+        try:
+            akshi.task.wait(4_000)
+        except akshi.Cancelled:
+            akshi.task.log("warning", str(akshi.task.is_cancelled()))
     """
-    assert warning_after_cancel(tier, code, "plain") == "cancelled"
+    assert warning_after_cancel(tier, code, "plain") == "True"
 
 
 def test_cancelled_coroutine_runs_its_cleanup(tier):

@@ -29,12 +29,12 @@ UNKNOWN = (TaskState.CANCELED, "cancelled", True)
 class Order:
     """Ann's task runs on Bob's node, and has made a POST. Its subtasks go to the shop."""
 
-    def __init__(self, *, has_acted=True, **options):
+    def __init__(self, *, has_acted=True, cleaning=("echo", "local"), **options):
         self.ann, self.bob = pair()
         self.shop = Node("shop", self.ann.clock)
         self.nodes = (self.ann, self.bob, self.shop)
         ready(self.shop)
-        self.bob.tasks.cleanups.can_clean_up.fill(lambda _agent: True)
+        self.bob.tasks.cleanups.can_clean_up.fill(cleaning.__contains__)
         linked(*self.nodes)
         self.id = self.ann.submit(self.bob, **options)
         self.calls = 0
@@ -251,6 +251,18 @@ def test_removal_of_the_agent_ends_a_cleanup_as_unknown():
     order.bob.handle(AgentRemoved("echo", "gone"))
     order.run()
     assert order.outcome == (TaskState.FAILED, "agent-stopped", True)
+
+
+def test_task_of_a_built_in_agent_waits_for_no_cleanup_of_its_subtask():
+    order = Order(cleaning=["local"])
+    ready(order.bob, "local")
+    local = order.send(order.bob, "local")
+    order.run()
+    with order.bob.db.transaction():
+        order.bob.store.running.set_in_doubt(local, 0, is_in_doubt=True)
+    order.park()
+    order.cancel()
+    assert (order.outcome, list(order.bob.tasks.cleanups.due())) == (CLEAN, [local])
 
 
 def test_stream_stops_at_the_cancellation():
