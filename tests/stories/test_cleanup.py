@@ -162,6 +162,7 @@ def app(agency):
         yield client
 
 
+@EXTENDED
 def test_paused_task_cleans_up_when_it_is_resumed_and_a_failed_cleanup_pauses(agency, app):
     node = agency.node
     broken = [agency.send(f"plain{tier}", "broken", app) for tier in (1, 2)]

@@ -132,7 +132,7 @@ def test_task_that_is_cancelled_between_steps_names_them_without_doubt(firms, ag
     task.cancel()
     cancelled = ended(task)
     assert type(cancelled) is NotCompleted
-    assert cancelled.task["why"].endswith("; steps that ran: pay")
+    assert "not undone: pay" in cancelled.task["why"]
     assert task.id not in firms.shop.must("task", "list", "--waiting-over", "0.001s").out
 
 
