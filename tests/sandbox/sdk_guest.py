@@ -32,6 +32,7 @@ def guest(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[ModuleType, ModuleT
     state = akshi._host.runtime.state()
     for task_state in (state.attached, state.stored_bodies, state.suspect_replies):
         task_state.clear()
+    state.cancellation = akshi._host.Cancellation()
     akshi._host._threads.cache_clear()
     for name in [name for name in sys.modules if name.partition(".")[0] in OURS]:
         _imported[name] = sys.modules.pop(name)

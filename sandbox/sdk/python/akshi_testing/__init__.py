@@ -61,6 +61,7 @@ def host(
     database: bool = False,
     journal: bool = False,
     agents: Agents | None = None,
+    cancels_at: int | str | None = None,
     approves: Approves | None = None,
     events: Events = (),
 ) -> Host:
@@ -77,6 +78,10 @@ def host(
     `agents` answers `akshi.a2a.request`. It maps each target to a function that takes and returns
     JSON values, or raises `akshi.BadInput`, `akshi.Rejected` or `akshi.GiveUp`. With
     `akshi_testing.SILENT` as the function or as its result, the request times out.
+
+    `cancels_at` cancels each task when it reports that text as its progress, or just before the
+    call with that number, from 1. Requests, prompts, charges, waits and whole steps count. The
+    task cleans up as on a node, and `ask` raises `Failed` with the code "cancelled".
 
     `approves` answers `akshi.approval`. It is a bool, an `akshi.Approval` with a note, `SILENT`, or
     a function of the summary and the data that returns one of these. To deny with a note, the
@@ -97,6 +102,7 @@ def host(
     _HOST._events.use(events)
     _HOST._clock = Clock()
     _HOST.calls.clear()
+    _HOST._cancels_at = cancels_at
     _HOST.begin()
     return _HOST
 
@@ -147,7 +153,9 @@ def run_here(path: str, task: str) -> str:
         @wraps(agent.answer)
         def answered(*arguments: Any) -> Any:  # older copies of the SDK do not run coroutines
             value = agent.answer(*arguments)
-            return asyncio.run(value) if inspect.iscoroutine(value) else value
+            if not inspect.iscoroutine(value):
+                return value
+            return asyncio.run(akshi._cleanup.joined(value) if "Cancelled" in dir(akshi) else value)
 
         answer: str = akshi.agent(answered)().run(task)
     return answer

@@ -65,7 +65,8 @@ class Failed(Exception):
 
     Attributes:
         code: "invalid-input" if the agent refused its input, "rejected" if it raised `Rejected`,
-            "nondeterministic" if it ran differently after a decision, and otherwise "guest-error".
+            "nondeterministic" if it ran differently after a decision, "cancelled" after a cleanup,
+            "unknown" if the cleanup was cut off, and otherwise "guest-error".
     """
 
     code = "guest-error"

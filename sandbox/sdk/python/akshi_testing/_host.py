@@ -20,6 +20,7 @@ from akshi_testing._abi import (
     text_of,
     url_of,
 )
+from akshi_testing._cancellation import CLEAN_UP, MockCancellation
 from akshi_testing._clock import Clock
 from akshi_testing._events import AWAIT_EVENT, EVENT_URLS, MockEvents
 from akshi_testing._files import BLOBS, READ_PART, read_text, transfer_blob
@@ -73,6 +74,8 @@ class Host:
         self._log: ReplayLog | None = None  # only while a task runs
         self._steps = StepLog()
         self._clock = Clock()
+        self._cancels_at: int | str | None = None
+        self._cancellation = MockCancellation(None)
         self._task_thread = 0  # the thread that has called the agent
         self._thread_count = 0  # before that call
         self._rolled_back: list[tuple[str, tuple[object, ...]]] = []  # if this run is parked
@@ -136,6 +139,9 @@ class Host:
             return log.answer(("akshi.defaults", (url,)), echo) if log else echo()
         if log is not None and url in _STEPS:
             return self._record_step(log, url.removeprefix(_TASK), _body_of(arguments[0]))
+        if log is not None and url == CLEAN_UP:
+            verdict = partial(self._cancellation.verdict, _body_of(arguments[0]))
+            return log.answer((name, arguments), verdict)
         if url == _FORGET_TRIES:
             if log is not None and self._steps.forget(_body_of(arguments[0]).split()[1:]):
                 self._park(log)  # which rolls those writes back
@@ -150,19 +156,32 @@ class Host:
         perform = partial(self._perform, name, arguments, url)
         if log is None or (url != _DECIDE and self._steps.current is not None):
             return perform()
-        if not _is_wait(name, arguments, url):
-            return log.answer((name, arguments), perform)
+        is_wait = _is_wait(name, arguments, url)
+
+        def perform_new() -> str:
+            self._refuse_if_cancelled(name, arguments, url, is_wait=is_wait)
+            return self._wait(log, perform) if is_wait else perform()
+
         try:
-            return log.answer((name, arguments), partial(self._wait, log, perform))
+            return log.answer((name, arguments), perform_new)
         finally:
-            log.raise_if_parked()
+            if is_wait:
+                log.raise_if_parked()
+
+    def _refuse_if_cancelled(
+        self, name: str, arguments: tuple[Any, ...], url: str = "", *, is_wait: bool = False
+    ) -> str:
+        if self._steps.current is None:
+            self._cancellation.check(name, arguments, url, is_wait=is_wait)
+        return ""
 
     def _record_step(self, log: ReplayLog, path: str, body: str) -> str:
         log.active_s = time.monotonic()
         match path:
             case "begin-step":
                 with log.lock:
-                    log.answer((STEP, (body,)), str)  # the next run must begin this step again
+                    check = partial(self._refuse_if_cancelled, STEP, (body,))
+                    log.answer((STEP, (body,)), check)  # the next run must begin this step again
                     return self._steps.begin(body)
             case "end-step":
                 return self._steps.end(body)
@@ -235,13 +254,14 @@ class Host:
             case "task.random":
                 return secrets.token_hex(arguments[0])
             case "task.is-cancelled":
-                return "false"
+                return json.dumps(self._cancellation.has_arrived)
             case "task.wait":
                 self._elapse(arguments, arguments[0])
             case "task.write":
                 self.written += arguments[0]
             case "task.progress":
                 self.progress.append(arguments[0])
+                self._cancellation.note_progress(arguments[0])
             case "task.log":
                 print(arguments[1])  # pytest shows it with a failure
             case _:
@@ -292,6 +312,7 @@ class Host:
         """
         log = self._log = ReplayLog()
         self._steps = StepLog()
+        cancellation = self._cancellation = MockCancellation(self._cancels_at)
         self._clock.begin_task()
         self._task_thread = threading.get_ident()
         self._thread_count = threading.active_count()
@@ -300,12 +321,13 @@ class Host:
         def raise_if_unfinished() -> None:
             if log.has_waited or log.skipped():
                 raise Parked
+            cancellation.raise_if_cancelled(has_failed=False)
 
         try:
             while True:
                 self._rolled_back = []
                 try:
-                    with self._steps.installed(log), log.running():
+                    with self._steps.installed(log), cancellation.installed(), log.running():
                         return attempt(raise_if_unfinished)
                 except BaseException as failure:
                     if isinstance(failure, KeyboardInterrupt):
@@ -313,6 +335,7 @@ class Host:
                     if not log.has_waited:
                         if call := log.skipped():
                             raise _nondeterministic(call) from failure
+                        cancellation.raise_if_cancelled(has_failed=True)
                         raise
                 del (self._blobs or [])[blob_count:]
                 rolled_back = set(map(id, self._rolled_back))
