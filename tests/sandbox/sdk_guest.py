@@ -25,6 +25,8 @@ def guest(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[ModuleType, ModuleT
     import akshi_testing
 
     akshi_testing.install()
+    # An SDK module that is imported later must get the same host functions as the others.
+    sys.modules.update(_imported)
     import akshi
 
     yield akshi, akshi_testing

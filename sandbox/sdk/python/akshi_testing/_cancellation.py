@@ -43,19 +43,21 @@ class MockCancellation:
     def note_progress(self, text: str) -> None:
         self.has_arrived |= text == self._cancels_at
 
+    def note_call(self, name: str, arguments: tuple[Any, ...], url: str) -> None:
+        """Note a call that is performed. Only a task that may have changed something cleans up."""
+        is_post = _is_request(url) and json.loads(arguments[0]).get("method") not in ("GET", "HEAD")
+        self._has_acted |= is_post or name in _CHANGING or name.startswith("database.")
+
     def check(self, name: str, arguments: tuple[Any, ...], url: str, *, is_wait: bool) -> None:
         """Count a call that is made outside a step, and refuse it after the cancellation."""
-        is_request = bool(url) and ".akshi.internal/" not in url
-        is_step = name == STEP
-        if not (is_request or is_step or is_wait or name in (*_CHANGING, *_OTHERS)):
+        if not (_is_request(url) or is_wait or name in (STEP, *_CHANGING, *_OTHERS)):
             return
         self._count += 1
         self.has_arrived |= self._count == self._cancels_at
         # The real runtime of tier 1 repeats a sleep with another length.
         call = name if name == "task.wait" else (name, arguments)
         if not self.has_arrived:
-            is_post = is_request and json.loads(arguments[0]).get("method") not in ("GET", "HEAD")
-            self._has_acted |= is_post or is_step or name in _CHANGING
+            self.note_call(name, arguments, url)
         elif self._permits[call]:
             self._permits[call] -= 1
         elif self._has_acted:
@@ -87,3 +89,7 @@ class MockCancellation:
         failed = Failed("the task's cleanup was cut off" if self._is_cut_off else "cancelled")
         failed.code = "unknown" if self._is_cut_off else "cancelled"
         raise failed
+
+
+def _is_request(url: str) -> bool:
+    return bool(url) and ".akshi.internal/" not in url

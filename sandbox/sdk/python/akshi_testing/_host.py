@@ -127,6 +127,8 @@ class Host:
         url = url_of(arguments[0]) if name == "http-fetch.fetch" else ""
         if log is not None:
             log.raise_if_parked()
+        if self._steps.current is not None or name.startswith("database."):
+            self._cancellation.note_call(name, arguments, url)
         if url in _ABOUT_CONVERSATION:
             return response_of(body="null")
         if self._blobs is not None and url.startswith(BLOBS):
