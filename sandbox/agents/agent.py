@@ -31,7 +31,8 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent_audit import AgentAudit
 from sandbox.agents.agent_context import AgentContext, Usage
 from sandbox.agents.agent_status import AgentStatus, Condition, resident_bytes
-from sandbox.agents.agent_tasks import ATTEMPTS_MAX, CANCEL_GRACE_S, AgentTasks
+from sandbox.agents.agent_tasks import ATTEMPTS_MAX, AgentTasks
+from sandbox.agents.cleanup import CANCEL_GRACE_S
 from sandbox.agents.pauses import Hold, PausedTasks, Pauses, StopCause
 from sandbox.agents.pool import WorkerPool
 from sandbox.agents.replay import Replayed, rerun

@@ -36,8 +36,8 @@ class MockCancellation:
         if self._cancels_at is None:
             return nullcontext()
         import_sdk()
-        patches: AbstractContextManager[object]
-        patches = importlib.import_module("akshi._places").inherit_places()
+        places = importlib.import_module("akshi._places")
+        patches: AbstractContextManager[object] = places.inherit_places()
         return patches
 
     def note_progress(self, text: str) -> None:
