@@ -11,6 +11,8 @@ ROOT = Path(__file__).parent.parent
 PACKAGES = ("akshi_mesh", "sandbox", "identity")
 # These indexes are databases of their own, whose tables have everyday names.
 OTHER_DATABASES = ("sync/search.py", "sync/tag_index.py")
+# These declare the life cycle of every table, by its name.
+LISTS = ("akshi_mesh/storage/catalog.py", "akshi_mesh/storage/leftovers.py")
 FIELDS = ("tasks_running", "tasks_parked")  # the API has fields with the names of these tables
 CREATED = re.compile(r"CREATE (?:VIRTUAL )?(?:TABLE|VIEW) IF NOT EXISTS (\w+)")
 IN_STATEMENT = re.compile(r"\b(?:FROM|JOIN|INTO|UPDATE|TABLE|ON|REFERENCES)\s+(\w+)")
@@ -56,7 +58,7 @@ def test_only_sync_uses_its_tables() -> None:
     any_table = re.compile("|".join(tables))
     used = set()
     for package in PACKAGES:
-        for path in (ROOT / package).rglob("*.py"):
+        for path in set((ROOT / package).rglob("*.py")) - {ROOT / name for name in LISTS}:
             if any_table.search(source := path.read_text()):  # parsing is slower
                 file = path.relative_to(ROOT).as_posix()
                 used |= {(file, table) for table in tables_named(source, tables)}

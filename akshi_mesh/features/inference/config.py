@@ -477,6 +477,10 @@ class RouterConfig:
     #: [The route for voice notes](#routertranscription).
     transcription: TranscriptionConfig | None = None
 
+    def routes_to(self, peer: str) -> list[str]:
+        """Return the names of the routes whose `node` is `peer`."""
+        return [route.name for route in self.routes if route.node == peer]
+
     def __post_init__(self) -> None:
         if self.transcription and self.may_have(TRANSCRIPTION):  # they would share a key
             why = f"a model cannot be named {TRANSCRIPTION!r} if there is a transcription route"

@@ -414,9 +414,7 @@ class InviteService:
         journals += _extra_rights("eraser", exact, "allow erasing") if allow_erase else ()
         # A dry run: refuse a bad name or right before the invitation is used up.
         store.add(peer, petname=name, rights=journals)
-        self._check_known(peer, name)
-        if not (inherit or invitation.group):
-            self.trust.refuse_inherited_rules(name, str(Did(peer)))
+        self._check_known(peer, name, inherits=inherit or bool(invitation.group))
         if files:
             await self._set_files(exact, files)
         offered = () if direct else invitation.brokers
@@ -483,8 +481,11 @@ class InviteService:
         agreed = self.ways.brokers() if self.ways else ()
         return tuple(url for url in urls if url.is_iroh and url not in agreed)
 
-    def _check_known(self, peer: bytes, name: str | None) -> None:
-        """Raise Denied if the trust in the inviter has expired, or is under another name."""
+    def _check_known(self, peer: bytes, name: str | None, *, inherits: bool) -> None:
+        """Raise Denied if the trust in the inviter has expired, or is under another name.
+
+        Unless `inherits`, raise BadRequest if it would get the rules for a removed peer's name.
+        """
         store = self.trust.store
         known = store.get(peer)
         did = Did(peer)
@@ -493,6 +494,8 @@ class InviteService:
         if known and known.petname and name not in (None, known.petname):
             why = f"the invitation is from {did}, which is already trusted here as {known.petname}"
             raise Denied(why, hint=f"akshi-node trust show {did}")
+        if not inherits:
+            self.trust.refuse_inherited_rules(name, str(did))
 
     async def _set_files(self, journals: Sequence[Right], files: str) -> None:
         if not journals:
