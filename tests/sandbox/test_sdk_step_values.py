@@ -196,6 +196,13 @@ class Label(str):
     __slots__ = ()
 
 
+@dataclass(init=False)
+class Lazy:
+    """Its instances lack the field, which a rebuilt one would gain."""
+
+    lines: list = field(default_factory=list)
+
+
 def circular():
     value = Taxed(1)
     value.note = value
@@ -209,6 +216,7 @@ def circular():
         (lambda: Pair(1, Label("x")), r"result\.right: a Label object is not data"),
         (lambda: [make_dataclass("Local", [])()], r"result\[0\]: Local must be .* top level"),
         (circular, "contains itself"),
+        (Lazy, "would not be rebuilt exactly"),
         (lambda: nested(50_000), "nested more than"),
         (exploding, "exceeds 512 KiB"),
         (lambda: ["x" * 100_000] * 100_000, "exceeds 512 KiB"),
