@@ -42,6 +42,7 @@ _OF_APPROVALS: Final = {
     "expired": "expired",
     "withdrawn": "withdrawn",
 }
+_OF_STEPS: Final = {"returned": "done", "raised": "failed", "cancelled": "unfinished"}
 _OF_CALLS: Final = frozenset({"allowed", "done", "failed", "unknown", "refused"})
 # These only concern the task itself, or are shown as its events and subtasks.
 _UNSHOWN: Final = ("task.", "event.", "step.", "a2a.send", "a2a.wait")
@@ -178,7 +179,7 @@ def _keyed_entries(lines: Iterable[AuditLine]) -> Iterator[tuple[tuple[str, ...]
         facts = line["facts"]
         at_ms = line["at_ms"]
         if function in (BeginStep.name, EndStep.name) and "step" in facts:
-            status = {"returned": "done", "raised": "failed"}.get(facts.get("ended", ""), "running")
+            status = _OF_STEPS.get(facts.get("ended", ""), "running")
             yield (
                 ("step", facts["step"], line["detail"]),
                 _entry(at_ms, "step", line["detail"], status),

@@ -21,6 +21,12 @@ def test_step_that_a_replay_reports_again_is_shown_once():
     assert merged(began, began, ended) == [("pay", "done", "")]
 
 
+def test_step_that_timed_out_is_unfinished_while_its_task_goes_on():
+    began = line("allowed", "step.begin", "quote", step="0")
+    ended = line("done", "step.end", "quote", step="0", ended="cancelled")
+    assert merged(began, ended, is_ended=False) == [("quote", "unfinished", "")]
+
+
 def test_work_without_an_end_is_running_only_while_its_task_is():
     lines = (
         line("allowed", "step.begin", "ship", step="0"),
