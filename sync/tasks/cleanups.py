@@ -46,6 +46,7 @@ class Cleanups:
         self._store = store
         self._db = store.database
         self._expiries: dict[bytes, int] | None = None  # of the due tasks; each attempt looks here
+        self._cleaned_up: set[bytes] = set()  # see `note_cleaned_up`
         self._db.after_rollback.append(self._forget_due)
 
     def due(self) -> dict[bytes, int]:
@@ -93,8 +94,15 @@ class Cleanups:
             self._store.running.set_in_doubt(task_id, call, is_in_doubt=True)
 
     def note_cleaned_up(self, task_id: bytes) -> None:
-        """Record that the task's code has nothing left to do."""
-        if task_id in self.due():
+        """Note that the task's code has nothing left to do. Its attempt is about to end.
+
+        This is only stored together with the attempt's outcome, which drops the staged writes and
+        may be the agent's own failure. After a crash in between, the task is replayed.
+        """
+        self._cleaned_up = {*self._cleaned_up, task_id} & self.due().keys()
+
+    def settle_if_cleaned_up(self, task_id: bytes) -> None:
+        if task_id in self._cleaned_up and task_id in self.due():
             self._mark(task_id, _SETTLING)
 
     def skip(self, task: ReceivedTask) -> None:

@@ -372,6 +372,7 @@ class TaskReceiver:
         task = self._leave(task_id)
         if task.finished_ms is not None:
             return []
+        self.cleanups.settle_if_cleaned_up(task.id)
         if self.cleanups.is_settling(task):
             if isinstance(outcome, Cancelled):
                 return self._settle(task, now, label) + self._fill_slots(task.agent, now)
@@ -851,8 +852,10 @@ class TaskReceiver:
         if self.cleanups.has_begun(task):
             late = outcome_after_cleanup(task, "its cleanup did not finish in time")
             return self._finish_idle(task, late, now)
-        # Its error has passed through its handlers already, so it has nothing to clean up.
         if task.id in self._held_tasks and (error := self._store.pauses.error(task.id)):
+            # An exception has passed through the task's handlers. A kill or a trap has not.
+            if error.failure.code != "guest-error":
+                self.cleanups.skip(task)
             return self._finish_idle(task, error.failure, now) + self._cancel_made_by(task.id, now)
         outcome: Failed | NeverStarted = NeverStarted("expired", "expired before it was started")
         if self._store.asked.open(task.id) is not None:

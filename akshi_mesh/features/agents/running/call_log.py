@@ -151,8 +151,7 @@ class CleanupAdapter:
 
     @refuse_without_storage()
     def note_cleaned_up(self, task_id: bytes) -> None:
-        with self.mesh.transaction():
-            self.mesh.tasks.cleanups.note_cleaned_up(task_id)
+        self.mesh.tasks.cleanups.note_cleaned_up(task_id)
 
 
 @contextmanager

@@ -1,5 +1,6 @@
 """What the task engine, the sender and the owner see of a task that an error has paused."""
 
+import json
 from types import SimpleNamespace
 
 import pytest
@@ -48,9 +49,9 @@ class Desk:
         assert task_id in self.bob.running
         return task_id
 
-    def pause(self, task_id):
+    def pause(self, task_id, failure=BUG):
         del self.bob.running[task_id]
-        self.pauses.pause(task_id, "echo", BUG)
+        self.pauses.pause(task_id, "echo", failure)
         self.bob.handle(TaskParked(task_id))
         return task_id
 
@@ -123,6 +124,21 @@ async def test_task_fails_with_its_error_at_its_expiry_and_not_before(is_erased)
     without_source = hide(TRACEBACK).replace("    source(line)\n", "")
     assert (view.state, view.reason) == (TaskState.FAILED, ERASED if is_erased else without_source)
     assert not bob.db.rows("SELECT * FROM task_pauses")
+
+
+@pytest.mark.parametrize("code", ["guest-error", "timeout", "trapped", "worker-fault"])
+async def test_expiry_is_in_doubt_if_the_error_has_not_passed_through_the_tasks_handlers(code):
+    desk = Desk()
+    ann, bob = desk.ann, desk.bob
+    bob.tasks.cleanups.can_clean_up.fill(lambda _: True)
+    task_id = desk.start(expires_ms=ann.clock.now.wall_ms + 60_000)
+    with bob.db.transaction():
+        for is_in_doubt in (True, False):  # a POST
+            bob.store.running.set_in_doubt(task_id, 0, is_in_doubt=is_in_doubt)
+    desk.pause(task_id, Failed(code, "it broke"))
+    pass_time(120, ann, bob)
+    facts = json.loads(ann.store.sent.get(task_id).result)["metadata"]
+    assert (facts["code"], facts.get("inDoubt", False)) == (code, code != "guest-error")
 
 
 async def test_owner_gets_one_post_a_minute_and_hears_of_every_pause(autojump_clock, nursery):
