@@ -392,6 +392,9 @@ class AgentTasks:
         """Return what an outcome means for a task that may pause, or that must clean up."""
         is_exempt = attempt.has_staged_sql or self._never_pauses(attempt.task)
         outcome = await attempt.pausing.judged(outcome, is_exempt=is_exempt)
+        postgres = attempt.context.steps.postgres
+        if postgres is not None and isinstance(outcome, AttemptFailed) and not outcome.pauses:
+            postgres.note_failed()
         return attempt.context.cleanup.judged(outcome)
 
     def _data_refusal(self, task: TaskRun) -> AttemptFailed | None:

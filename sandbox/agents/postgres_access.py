@@ -65,6 +65,7 @@ class TaskPostgres:
         self._is_unsettled = False  # some SQL is not covered by a step's outcome
         self._had_steps = False  # in an earlier attempt
         self._has_ended = False
+        self._knows_outcomes = False  # the agent has reported an error, and knew what its steps did
         consumers = self._ports.consumers
         self._report = None if consumers is None else consumers.report_of(self._task.id)
 
@@ -297,9 +298,9 @@ class TaskPostgres:
         self._has_ended = True
         is_in_doubt = bool(self._has_cuts or (self._steps.open and self._has_sent))
         if has_failed_itself and (self._marked.is_set() or self._steps.has_begun):
+            self._knows_outcomes = True
             with suppress(PortRefused), self._ports.memory.transaction():
                 self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=is_in_doubt)
-                self._ports.memory.set_in_doubt(self._task.id, FINISHED_SQL, is_in_doubt=False)
         elif self._is_unsettled and self._steps.has_begun:  # with `retry`, no mark has said so
             with suppress(PortRefused), self._ports.memory.transaction():
                 self._ports.memory.set_in_doubt(self._task.id, _NO_CALL, is_in_doubt=True)
@@ -311,6 +312,15 @@ class TaskPostgres:
             event = AuditEvent.UNKNOWN if traffic.was_cut else AuditEvent.DONE
             with suppress(AuditUnavailable):  # the admission has its record
                 await self._record_in_turn(event, postgres_labels.source_of(name), facts)
+
+    def note_failed(self) -> None:
+        """Drop the doubt about finished steps, if the agent's own error now ends the task.
+
+        A task that pauses instead keeps the doubt, because it may yet be cancelled or cut short.
+        """
+        if self._knows_outcomes:
+            with suppress(PortRefused), self._ports.memory.transaction():
+                self._ports.memory.set_in_doubt(self._task.id, FINISHED_SQL, is_in_doubt=False)
 
     async def _record_in_turn(
         self, event: AuditEvent, detail: str, facts: tuple[tuple[str, str], ...] = ()
