@@ -111,6 +111,8 @@ class Outside:
 
     def moved(self, _deadline_s): ...
 
+    def add(self, _alarm): ...
+
     @contextmanager
     def running(self):
         yield

@@ -42,7 +42,15 @@ ALL = {
 }
 
 # Each of these takes as long as all other walks of its model, or longer.
-LONG_WALKS = {"Delivery-2", "Delivery-3", "Journals-2", "Placing-1", "Steps-2"}
+LONG_WALKS = {
+    "Delivery-2",
+    "Delivery-3",
+    "Journals-2",
+    "Placing-1",
+    "Steps-4",
+    "Steps-5",
+    "Steps-6",
+}
 
 
 def each(field: str) -> pytest.MarkDecorator:
