@@ -187,12 +187,13 @@ simulate: $(DEV) ## simulate whole meshes with faults, and check that planted bu
 	$(BIN)/python -m testnet sim --seed 1 --seeds $(if $(SHORT),5,100) --nodes 4 --keep
 	$(BIN)/python -m testnet sim --seed 1 --seeds $(if $(SHORT),3,40) --nodes 3 --restores
 	$(BIN)/python -m testnet sim --seed 1 --seeds $(if $(SHORT),1,20) --nodes 3 --lifetimes
+	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 20 --nodes 3 --cleanups)
 	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 6 --nodes 4 --erasures)
 	$(if $(SHORT),,$(BIN)/python -m testnet sim --seed 1 --seeds 6 --nodes 4 --records)
 
 # Also runs the second implementation; see docs/explanation/proofs.md.
 # ONLY=Delivery selects tests by name. TLC_CACHE=off checks unchanged models again.
-# SHORT=1 skips the planted faults and the five longest model-based tests.
+# SHORT=1 skips the planted faults and the longest model-based tests.
 verify: $(DEV) java $(TLC) $(VERIFY_JS) ## check the TLA+ models, and test the code against them
 	$(BIN)/python -m pytest -rfEP -k "$(ONLY)" --slow verify $(if $(SHORT),,--slow exhaustive)
 

@@ -6,6 +6,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 
+from testnet.world.cleanups.world import CleanupWorld
 from testnet.world.faults import Plan
 from testnet.world.keep.world import KeepWorld
 from testnet.world.lifetimes import LifetimeWorld
@@ -63,6 +64,9 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         "--lifetimes", action="store_true", help="let tasks wait for weeks, with short days"
     )
     journals.add_argument(
+        "--cleanups", action="store_true", help="let cancelled tasks clean up, and bugs pause tasks"
+    )
+    journals.add_argument(
         "--forked", action="store_true", help="make one node sign two conflicting journal histories"
     )
     parser.add_argument(
@@ -75,7 +79,7 @@ def _parse(arguments: Sequence[str]) -> argparse.Namespace:
         "--about", default="", metavar="TEXT", help="print only trace lines that contain TEXT"
     )
     options = parser.parse_args(arguments)
-    for mode in ("splits", "keep", "restores", "lifetimes"):
+    for mode in ("splits", "keep", "restores", "lifetimes", "cleanups"):
         if getattr(options, mode) and (options.shared or options.nodes < 2):
             parser.error(f"--{mode} needs at least 2 nodes, and has no tasks for --shared to batch")
     if options.trees and (options.shared or options.nodes < NODES_MIN):
@@ -102,11 +106,12 @@ def simulate(arguments: Sequence[str]) -> int:
             again += " --keep" if options.keep else ""
             again += " --restores" if options.restores else ""
             again += " --lifetimes" if options.lifetimes else ""
+            again += " --cleanups" if options.cleanups else ""
             print(f"replay: {again}" + (" --consumers" if options.consumers else ""))
             return EXIT_VIOLATION
         if options.trace:
             print("\n".join(world.trace.last(options.trace, about=options.about)))
-        counting = SplitWorld | KeepWorld | RestoreWorld | LifetimeWorld
+        counting = SplitWorld | KeepWorld | RestoreWorld | LifetimeWorld | CleanupWorld
         counts = world.counts if isinstance(world, counting) else {}
         facts = " ".join(f"{name}={value}" for name, value in {**asdict(report), **counts}.items())
         print(f"kept: {facts} took={time.perf_counter() - began_s:.2f}s")
@@ -124,6 +129,8 @@ def _world(seed: int, options: argparse.Namespace) -> World:
         return RestoreWorld(seed, nodes=options.nodes)
     if options.lifetimes:
         return LifetimeWorld(seed, nodes=options.nodes)
+    if options.cleanups:
+        return CleanupWorld(seed, nodes=options.nodes)
     plan = replace(Plan.of(seed), forked=options.forked, shares_commits=options.shared)
     plan = replace(plan, erasures=options.erasures, records=options.records)
     return World(

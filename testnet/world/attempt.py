@@ -295,7 +295,7 @@ class SimulatedAttempt:
             case Consult():
                 me = self._process.site.did
                 chain = self.run.chain
-                return NodeState(me, lambda _: None, None, chain, risks=RISKS)
+                return NodeState(me, lambda _: None, self._refusal(), chain, risks=RISKS)
             case Audit():
                 return True
             case Settle():  # nothing costs money in the simulation
@@ -317,6 +317,10 @@ class SimulatedAttempt:
                 memory.roll_back()
             case _:
                 raise AssertionError(f"unsupported gate step: {step!r}")
+        return None
+
+    def _refusal(self) -> str | None:
+        """Return why the current call may not begin, or None."""
         return None
 
     def _perform(self, request: Request, target: str) -> str:

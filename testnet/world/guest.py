@@ -97,7 +97,7 @@ def guest(text: str) -> Guest:
                 yield "journal.read", ("", 3)
             case "fetch":
                 fetched += 1
-                yield "http-fetch.fetch", _request(f"{STUB}/{label}/{fetched}", "POST")
+                yield "http-fetch.fetch", request(f"{STUB}/{label}/{fetched}", "POST")
             case "gather":
                 # The completion order also becomes part of the next subtask, to check that replay
                 # preserves it.
@@ -118,14 +118,14 @@ def guest(text: str) -> Guest:
     return Completed(text_parts(f"{label} is done"))
 
 
-def _request(url: str, method: str) -> tuple[str]:
+def request(url: str, method: str) -> tuple[str]:
     return (json.dumps({"url": url, "method": method}),)
 
 
 def _gather(url: str) -> Generator[Call, str | Fault, str]:
     """Make two concurrent requests, and return their call numbers in completion order."""
     for letter, method in (("a", "POST"), ("b", "GET")):
-        yield f"{STARTED}http-fetch.fetch", _request(url + letter, method)
+        yield f"{STARTED}http-fetch.fetch", request(url + letter, method)
     first = yield "task.next", (WAIT_MS,)
     yield "task.progress", (f"{first} has ended",)
     second = yield "task.next", (WAIT_MS,)

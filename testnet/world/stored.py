@@ -109,6 +109,17 @@ def arrived_ms(site: Site, task_id: bytes) -> int:
     return int(site.disk.value("SELECT created_ms FROM tasks_received WHERE id = ?", (task_id,)))
 
 
+def is_cancelled(site: Site, task_id: bytes) -> bool:
+    """Return whether a received task's cancellation has arrived, or its cleanup has begun."""
+    return bool(site.disk.value("SELECT cancel FROM tasks_received WHERE id = ?", (task_id,)))
+
+
+def is_paused(site: Site, task_id: bytes) -> bool:
+    return bool(
+        site.disk.value("SELECT held <> '' FROM tasks_running WHERE task_id = ?", (task_id,))
+    )
+
+
 def made(site: Site) -> list[tuple[bytes, int, bytes]]:
     """Return (parent task, host call number, subtask) for each subtask of a simulated node."""
     rows = site.disk.rows(
