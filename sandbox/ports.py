@@ -307,7 +307,7 @@ class CleanupPort(Protocol):
         """Return whether one of the task's subtasks was cancelled, and has not completed."""
 
     def note_cleaned_up(self, task_id: bytes) -> None:
-        """Record, in its own transaction, that the task's code has nothing left to do."""
+        """Note that the task's code has nothing left to do. Its outcome then stores that."""
 
 
 class AuditPort(Protocol):

@@ -301,7 +301,7 @@ class Cleanup:
     # --- at the end -------------------------------------------------------------------------------
 
     def judged(self, outcome: Outcome) -> Outcome:
-        """Return the task's outcome, and store it if no cleanup is left. Raises PortRefused.
+        """Return the task's outcome, and note it if no cleanup is left. Raises PortRefused.
 
         The SDK returns an empty result after a cleanup. So a failure always means that something
         else went wrong, and the node need not read the agent's error.
