@@ -81,8 +81,15 @@ class RunnerChannel:
         self._open_calls = self._open_bytes = self._unread_chars = 0
         self._call_ended = Signal()
         self._given_up: dict[int, trio.Event] = {}  # for each open call, by the runner's number
+        self._blocking: dict[int, float] = {}  # the start of each call that blocks the event loop
         self._is_idle = False
         self._idleness_told = Signal()
+
+    @property
+    def blocked_s(self) -> float:
+        """For how long a call has been blocking the event loop that the tasks share."""
+        now_s = trio.current_time()
+        return now_s - min(self._blocking.values(), default=now_s)
 
     async def hello(self) -> RunnerHello:
         """Wait for the import. Schemas are public, so they must precede the first task."""
@@ -107,8 +114,9 @@ class RunnerChannel:
                 task, step = self.table.find(task_id)
                 task = task if task and task.is_taken else None
                 if isinstance(frame, Call) and frame.function != "task.next":
-                    if task:
-                        task.blocks |= flag  # the call blocks the process's shared event loop
+                    if task and flag:  # the call blocks the process's shared event loop
+                        task.blocks = True
+                        self._blocking[frame.number] = trio.current_time()
                     self._open_calls += 1
                     self._open_bytes += frame.size
                     given_up = self._given_up[frame.number] = trio.Event()
@@ -156,6 +164,7 @@ class RunnerChannel:
     ) -> None:
         result = await self._result(task, step, call, given_up) if task else ENDED
         self._given_up.pop(call.number, None)
+        self._blocking.pop(call.number, None)
         chars = len(result) if isinstance(result, str) else 0
         self._unread_chars += chars
         if self._unread_chars > UNREAD_CHARS_MAX:

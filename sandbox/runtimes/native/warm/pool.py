@@ -310,6 +310,7 @@ class RunnerGroup:
                     process.retire()  # its jail would show empty folders, even after a rebuild
             self.pool.dispatch()
             self.pool.trim()
+            process.separate_if_blocked(self.stop_sharing)
             process.park_if_due(self._is_wanted)
 
     def _is_wanted(self) -> bool:

@@ -33,7 +33,8 @@ It is *killed* immediately when:
 
 - It has had no task for `IDLE_S`, which is ten minutes (`ProgramProcess`).
 - It is idle, and the pool needs its memory or its place (`RunnerPool.trim`).
-- All of its tasks are parked, or restarted in processes of their own (`sandbox.agents.tenancy`).
+- All of its tasks are parked, or restarted in processes of their own (`sandbox.agents.tenancy`,
+  and `separate_if_blocked`).
 - Its import fails or takes longer than `import_s`, or it sends an invalid frame.
 - The node has aborted all of its remaining tasks, for example at their time limit. A thread cannot
   be stopped from outside, but the other tasks of the process may finish first.
@@ -73,6 +74,11 @@ IMPORT_S: Final = 120.0  # or `wall_clock_s` if that is longer; large libraries 
 SERVED_MAX: Final = 10_000  # remembered task IDs; after that, a process may have any task's data
 RESCAN_S: Final = 1.0  # the shortest pause between two scans of mounted folders
 RESCAN_SHARE: Final = 0.01  # of the time, which lengthens that pause for large folders
+BLOCKED_S: Final = 5.0  # most subtasks end sooner than other processes could import the agent
+_BLOCKED: Final = (
+    "a blocking wait held up other tasks, so each task now gets its own process; "
+    "in `async def answer`, wait with the NAME_async functions"
+)
 _MORE_MEMORY: Final = "raise memory_mb in [agents.limits]"
 
 
@@ -96,7 +102,7 @@ class RunnerProcess(ProgramProcess):
         self.hello: RunnerHello | None = None  # the outcome of the import, once there is one
         self.request: ProcessRequest | None = None  # of its latest reservation
         self.size_bytes = 0
-        self.is_shared = True  # False once its version of the agent has used steps and a database
+        self.is_shared = True  # False once its version of the agent has stopped sharing
         self.used_s = trio.current_time()
         self._is_reserved = False
         self._is_retired = False
@@ -165,6 +171,21 @@ class RunnerProcess(ProgramProcess):
         if self._channel and self._nursery and is_free and are_due():
             self._is_parking = True
             self._nursery.start_soon(park, self._channel)
+
+    def separate_if_blocked(self, stop_sharing: Callable[[], None]) -> None:
+        """Restart the tasks in processes of their own, if one has blocked the others for long.
+
+        A call such as `akshi.approval` in an `async def answer` blocks the shared event loop,
+        perhaps for weeks. The other tasks cannot reach a wait, so the process is never parked.
+        """
+        if self.is_ending or not self._channel or self._channel.blocked_s < BLOCKED_S:
+            return
+        tenants = self.tenants()
+        if len(tenants) > 1 and all(one.may_restart and not one.is_bound for one in tenants):
+            self._log.write_text(_BLOCKED, "warning", b"")
+            stop_sharing()
+            for tenant in tenants:
+                tenant.restart()
 
     def reserve(self, request: ProcessRequest) -> None:
         """Keep the process for a request that it `suits`, until `end_reservation`."""

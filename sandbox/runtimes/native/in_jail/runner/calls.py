@@ -36,6 +36,7 @@ from sandbox.hostcall import FUNCTIONS, STARTABLE, STARTED_MAX, Call, Frame, arg
 from sandbox.runtimes.native.in_jail.runner.frames import addressed, given_up, step_id
 
 _FETCH = "http-fetch.fetch"
+_DECISION_START = '{"url": "http://task.akshi.internal/decide"'
 _WITHDRAWAL_S = 1.0  # between tries, because a withdrawal can overtake its question
 _THREADS_PER_TASK = STARTED_MAX + 8  # more would only wait for the node, and use up memory
 
@@ -145,8 +146,9 @@ def _start(task: RunnerTask, function: str, *arguments: Any) -> Future[Any]:
     if frame.size > (bytes_max := arguments_bytes_max(function)):
         raise _invalid(f"arguments over {bytes_max >> 20} MiB")
     pending = link.results[frame.number] = Future()
-    blocks_loop = _may_wait(function, arguments) and akshi_agent._header_value("") != ""
-    link.send(task.id, frame, flag=blocks_loop)
+    is_decision = function == _FETCH and arguments[0].startswith(_DECISION_START)
+    may_wait = is_decision or _may_wait(function, arguments)
+    link.send(task.id, frame, flag=may_wait and akshi_agent._header_value("") != "")
     return pending
 
 
