@@ -498,7 +498,7 @@ def get(
             *([("stage   ", stage)] if (stage := _stage_of(task)) else ()),
             ("delivery", task["delivery"] + (f": {why}" if why else "")),
             ("created ", human.when(task["created_ms"])),
-            ("expires ", human.when(task["expires_ms"])),
+            *(() if task["final"] else [("expires ", human.when(task["expires_ms"]))]),
             *([("label   ", labelled.label.in_words())] if labelled else ()),
         ]
     )

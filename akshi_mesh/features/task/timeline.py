@@ -20,6 +20,7 @@ from akshi_mesh.features.task.outcome import outcome_of
 from identity.errors import IdentityError
 from identity.keys import Did
 from sandbox.agents.answers import WaitMark
+from sandbox.agents.cleanup import NOTICE
 from sandbox.agents.supervisor import Supervisor
 from sandbox.capabilities import FUNCTIONS
 from sandbox.capabilities.base import Effect
@@ -157,6 +158,8 @@ def entries_of(lines: Iterable[AuditLine], *, is_ended: bool) -> list[TimelineEn
     latest: dict[tuple[str, ...], TimelineEntry] = {}
     for key, entry in _keyed_entries(lines):
         earlier = latest.get(key)
+        if earlier is None and entry["status"] == "refused" and _is_notice(key, entry):
+            continue  # nothing was sent, and a cleanup makes the same call again at once
         is_new_try = entry["status"] == "running" and earlier and earlier["status"] != "running"
         if earlier is None or (is_new_try and entry["kind"] == "call"):
             latest[key] = entry
@@ -197,6 +200,11 @@ def _keyed_entries(lines: Iterable[AuditLine]) -> Iterator[tuple[tuple[str, ...]
                 event = "running" if _has_later_record(function) else "done"
             place = str(line["number"]) if line["number"] >= 0 else line["detail"]
             yield ("call", function, place), _entry(at_ms, "call", function, event, line["detail"])
+
+
+def _is_notice(key: tuple[str, ...], entry: TimelineEntry) -> bool:
+    """Return whether a refusal only told the SDK of a cancellation. `key` ends with its number."""
+    return entry["detail"] == NOTICE.format(key[-1])
 
 
 def _is_unshown(line: AuditLine) -> bool:

@@ -88,7 +88,7 @@ def test_get_marks_every_line_of_an_answer(monkeypatch: pytest.MonkeyPatch, text
     monkeypatch.setattr(commands, "_label", lambda *_: None)
     commands.get(session_over(Answered(), monkeypatch), "64f24a2f")
     lines = screen.getvalue().splitlines()
-    theirs = lines[lines.index(next(line for line in lines if line.startswith("expires"))) + 1 :]
+    theirs = lines[lines.index(next(line for line in lines if line.startswith("created"))) + 1 :]
     assert len(theirs) >= 2
     assert all(line.startswith("  | ") and len(line) < 80 for line in theirs)
 

@@ -53,6 +53,25 @@ def test_denied_call_is_one_entry():
     ) == [("DELETE a.example", "denied", "did")]
 
 
+def test_call_of_a_cleanup_is_not_shown_as_refused():
+    def notice(function, number):
+        why = f"the task is being cancelled (call {number})"
+        return line("refused", function, why, number, "cancelled")
+
+    undo = line("allowed", "http-fetch.fetch", "POST a.example/unbook", number=7)
+    assert merged(
+        line("allowed", "http-fetch.fetch", "POST a.example/pay", number=3),
+        notice("http-fetch.fetch", 3),
+        notice("http-fetch.fetch", 5),
+        undo,
+        {**undo, "event": "done"},
+        notice("a2a.send", 8),
+    ) == [
+        ("http-fetch.fetch", "refused", "POST a.example/pay"),
+        ("http-fetch.fetch", "done", "POST a.example/unbook"),
+    ]
+
+
 def test_long_timeline_says_that_it_is_shortened():
     lines = [line("allowed", "step.begin", f"s{step}", step=str(step)) for step in range(50)]
     rows = timeline_rows(entries_of(lines, is_ended=True), is_in_doubt=False)
