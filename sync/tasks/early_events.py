@@ -111,7 +111,8 @@ class EarlyEvents:
         self._db.execute("DELETE FROM task_events WHERE party = ?", (party,))
 
     def delete_of_agent(self, agent: str) -> None:
-        self._db.execute("DELETE FROM task_events WHERE agent = ?", (agent,))
+        if self._db.has_table("task_events"):  # the node's first start creates it
+            self._db.execute("DELETE FROM task_events WHERE agent = ?", (agent,))
 
     def purge(self, now_ms: int) -> bool:
         """Delete a batch of expired events, and return whether more may remain."""

@@ -34,7 +34,7 @@ _KEY: Final = "extendsTo"  # within NODE_KEY
 # its exact bytes, so its hash is the same with and without the mark. The first group is what had to
 # be opened for the mark: the metadata, the node's part of the metadata, or nothing.
 _MARK: Final = re.compile(
-    rf'(,"metadata":\{{"{NODE_KEY}":\{{|,"{NODE_KEY}":\{{|,)"{_KEY}":([1-9][0-9]{{0,15}})\}}\}}\}}\Z'
+    r'(,"metadata":\{"akshi":\{|,"akshi":\{|,)"extendsTo":([1-9][0-9]{0,15})\}\}\}\Z'
 )
 _MARK_CHARACTERS_MAX: Final = 64
 _PEERS_MAX: Final = 256  # peers whose support is cached; the cache is cleared when full

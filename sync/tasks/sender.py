@@ -212,9 +212,7 @@ class TaskSender:
         if order.is_lasting and order.expires_ms is None:
             until_ms = max(expires_ms, now.wall_ms + SHORT_LIFE_MS)
         pool = order.peer if tag_of(order.peer) else None
-        extends_to_ms = min(order.extends_to_ms, now.wall_ms + self._limits.life_ms_max)
-        if extends_to_ms <= until_ms or pool or self._lifetimes.is_ignored_by(order.peer):
-            extends_to_ms = 0
+        extends_to_ms = 0 if pool else self._extension(order, until_ms, now)
         peers_hash = task_body.hash(body)
         body, extends_to_ms = _with_mark_and_trace(order, task_body, body, extends_to_ms)
         self._require_capacity(order, len(body))
@@ -226,13 +224,10 @@ class TaskSender:
             row, effects = self._outbox.put(
                 Kind.TASK, body, peer=order.peer, now=now, until_ms=until_ms, needs_flush=waits
             )
-            task_id = row.id
-            size = len(row.data)
-            outbox = row.number
+            task_id, size, outbox = row.id, len(row.data), row.number
         else:
             task_id = TaskBody.decode(body).pool_task_id(self._author.public_key) or b""
-            size = len(body)
-            outbox = None
+            size, outbox = len(body), None
         task = SentTask(
             id=task_id,
             peer=order.peer,
@@ -259,6 +254,12 @@ class TaskSender:
         if order.at_least_once:
             self.placing.movable.add(task_id, body, until_ms=until_ms)
         return task_id, effects
+
+    def _extension(self, order: NewTask, until_ms: int, now: Moment) -> int:
+        """Return the time to mark a task with, or 0 if it keeps the signed expiry `until_ms`."""
+        extends_to_ms = min(order.extends_to_ms, now.wall_ms + self._limits.life_ms_max)
+        is_useless = extends_to_ms <= until_ms or self._lifetimes.is_ignored_by(order.peer)
+        return 0 if is_useless else extends_to_ms
 
     def _add(self, order: NewTask, task: SentTask, body: bytes, now: Moment) -> None:
         has_auto_id = not is_chosen(order.message_id)

@@ -103,6 +103,11 @@ class TaskListing:
             await settle()
         return found[:most]
 
+    def _ms_ago(self, waiting_over_s: float) -> int:
+        if not 0 <= waiting_over_s < math.inf:
+            raise BadRequest(f"waiting_over_s must be 0 or more seconds, not {waiting_over_s}")
+        return int(max(0.0, self.clock().wall_ms - waiting_over_s * 1_000))
+
     async def listed(
         self,
         *,
@@ -124,10 +129,7 @@ class TaskListing:
         """
         before_ms = MS_MAX if before_ms is None else before_ms
         if waiting_over_s is not None:
-            if not 0 <= waiting_over_s < math.inf:
-                raise BadRequest(f"waiting_over_s must be 0 or more seconds, not {waiting_over_s}")
-            sent_by_ms = max(0.0, self.clock().wall_ms - waiting_over_s * 1_000)
-            before_ms = min(before_ms, int(sent_by_ms))
+            before_ms = min(before_ms, self._ms_ago(waiting_over_s))
         is_open = is_paused or waiting_over_s is not None
         stored_state = _stored_state(state, outcome, is_open=is_open)
         wanted = Wanted(before_ms, agent, text, stored_state, is_brief)

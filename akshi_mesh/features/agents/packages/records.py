@@ -131,9 +131,8 @@ class AgentRecords:
 
     def forget_events(self, agent: str) -> None:
         """Delete a removed agent's events, which a new agent with its name must not receive."""
-        if self._database.has_table("task_events"):
-            with self._database.transaction(fsync=True):
-                EarlyEvents(self._database).delete_of_agent(agent)
+        with self._database.transaction(fsync=True):
+            EarlyEvents(self._database).delete_of_agent(agent)
 
     def has(self, agent: str) -> bool:
         """Return whether the database has a package or deployment record for `agent`."""
