@@ -143,20 +143,29 @@ def test_replay_that_fails_keeps_its_lines(node):
 def test_sleep_and_subtask_give_way_to_another_task(node):
     code = """
     began = akshi.task.now()
-    out = akshi.a2a.request("self/light", "akshi.sleep(9); out = 1")["out"]
-    asyncio.run(akshi.sleep_async(5))
-    out = out, akshi.task.now() - began >= 14_000
+    out = akshi.a2a.request("self/light", "akshi.approval('Go on?'); out = 1")["out"]
+    akshi.sleep(5)
+    assert out == 1 and akshi.task.now() - began >= 5_000
+    akshi.task.progress("rested")
+    asyncio.run(akshi.sleep_async(3_600))
     """
     task = send(node, code)
-    for reason in ("a task that it sent", "the end of a pause"):
 
-        def has_given_way(reason=reason):
-            assert out_of(send(node, "out = 7")) == 7
-            assert not task.info()["final"]
-            return task.id in parked(node) and reason in node.type("why", task.id).out
+    def has_given_way(*texts):
+        assert out_of(send(node, "out = 7")) == 7
+        assert not task.info()["final"]
+        why = node.type("why", task.id).out
+        return task.id in parked(node) and all(text in why for text in texts)
 
-        wait_until(has_given_way, reason)
-    assert out_of(task) == [1, True]
+    def pending():
+        return list(node.process.client.call(approvals.list_, state="pending"))
+
+    wait_until(lambda: has_given_way("waits for subtask"), "the wait for the subtask")
+    wait_until(pending, "the subtask's decision")
+    node.must("approvals", "approve", pending()[0]["id"])
+    wait_until(lambda: has_given_way("rested", "the end of a pause"), "the long sleep")
+    task.cancel()
+    wait_until(lambda: task.info()["final"], "the cancellation")
 
 
 def test_waits_that_a_replay_would_harm_keep_their_processes(node):
