@@ -158,7 +158,7 @@ def entries_of(lines: Iterable[AuditLine], *, is_ended: bool) -> list[TimelineEn
     latest: dict[tuple[str, ...], TimelineEntry] = {}
     for key, entry in _keyed_entries(lines):
         earlier = latest.get(key)
-        if earlier is None and entry["status"] == "refused" and _is_notice(key, entry):
+        if earlier is None and _is_notice(key, entry):
             continue  # nothing was sent, and a cleanup makes the same call again at once
         is_new_try = entry["status"] == "running" and earlier and earlier["status"] != "running"
         if earlier is None or (is_new_try and entry["kind"] == "call"):
@@ -203,7 +203,7 @@ def _keyed_entries(lines: Iterable[AuditLine]) -> Iterator[tuple[tuple[str, ...]
 
 
 def _is_notice(key: tuple[str, ...], entry: TimelineEntry) -> bool:
-    """Return whether a refusal only told the SDK of a cancellation. `key` ends with its number."""
+    """Return whether a fault only told the SDK of a cancellation. `key` ends with its number."""
     return entry["detail"] == NOTICE.format(key[-1])
 
 

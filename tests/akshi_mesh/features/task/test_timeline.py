@@ -66,6 +66,7 @@ def test_call_of_a_cleanup_is_not_shown_as_refused():
         undo,
         {**undo, "event": "done"},
         notice("a2a.send", 8),
+        {**notice("event.await", 9), "event": "failed"},
     ) == [
         ("http-fetch.fetch", "refused", "POST a.example/pay"),
         ("http-fetch.fetch", "done", "POST a.example/unbook"),

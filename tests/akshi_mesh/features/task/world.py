@@ -129,7 +129,7 @@ class FixedTasks:
     async def today(self) -> list[AgentDay]:
         return [AgentDay("reader", completed=3, failed=1)]
 
-    def cancel(self, _: Caller, _task_id: str) -> TaskInfo:
+    def cancel(self, _: Caller, _task_id: str, *, skips_cleanup: bool = False) -> TaskInfo:
         return info("TASK_STATE_CANCELED")
 
     def resume(self, _task_id: str, *, repeats: bool = False) -> TaskInfo:
