@@ -47,6 +47,7 @@ WHY_BYTES_MAX: Final = 2_000  # a reason must fit a log line
 _LENGTH = struct.Struct("<I")
 _RUN = struct.Struct("<QIHHHIBBB")
 _CALL = struct.Struct("<IB")
+_DEADLINE = struct.Struct("<Q")
 _ANSWER = struct.Struct("<IB")
 _DONE = struct.Struct("<BQ")
 _ENDINGS: Final = ((False, False), (True, False), (False, True))  # `ok` and `is_bug`, by first byte
@@ -102,7 +103,10 @@ STARTABLE: Final = frozenset(
     {"inference.prompt", "http-fetch.fetch", "mcp.call-tool", "a2a.wait", "task.ask"}
 )
 STARTED_MAX: Final = 64  # uncollected background calls per task
-_STARTED: Final = 0x80  # flag bit in the function number
+# Flag bits in the function number. With the second, the frame ends with `Call.not_after_ms`.
+_STARTED: Final = 0x80
+_HAS_DEADLINE: Final = 0x40
+_FUNCTION_BITS: Final = 0x3F
 _NAMES: Final = tuple(FUNCTIONS)
 _NUMBERS: Final = {name: number for number, name in enumerate(_NAMES)}
 
@@ -238,6 +242,7 @@ class Call:
     # The raw arguments from the frame, if any. Re-encoding them would take 1 ms per megabyte.
     received: tuple[memoryview | int, ...] = field(default=(), compare=False, repr=False)
     is_started: bool = False  # a background call; `task.next` reports its completion
+    not_after_ms: int = 0  # if set, the call repeats an action that is unsafe after this time
     # The client request that the prompt was translated from. Only the node can set it.
     original: Original | None = field(default=None, compare=False, repr=False)
     # Receives a download's body, which is then left out of the result. Only the node can set it.
@@ -392,7 +397,7 @@ def _frame_bytes_max(start: bytes | bytearray) -> int:
     if kind == FrameKind.ANSWER:
         return FRAME_BYTES_MAX - TEXT_BYTES_MAX + RESULT_BYTES_MAX
     prompt = _NUMBERS["inference.prompt"]
-    may_be_prompt = len(start) <= function_at or start[function_at] & ~_STARTED == prompt
+    may_be_prompt = len(start) <= function_at or start[function_at] & _FUNCTION_BITS == prompt
     return LONG_FRAME_BYTES_MAX if kind == FrameKind.CALL and may_be_prompt else FRAME_BYTES_MAX
 
 
@@ -404,9 +409,12 @@ def _call_body(call: Call) -> bytes:
     kinds = FUNCTIONS[call.function]
     assert len(kinds) == len(call.arguments), "a call with too few or too many arguments"
     function_number = _NUMBERS[call.function] | (_STARTED if call.is_started else 0)
+    function_number |= _HAS_DEADLINE if call.not_after_ms else 0
     parts: list[bytes | memoryview] = [_CALL.pack(call.number, function_number)]
     for data in call.encoded:
         parts += [_LENGTH.pack(data)] if isinstance(data, int) else [_LENGTH.pack(len(data)), data]
+    if call.not_after_ms:
+        parts.append(_DEADLINE.pack(call.not_after_ms))
     return b"".join(parts)
 
 
@@ -481,7 +489,7 @@ def _decode_step_note(body: memoryview) -> StepNote:
 
 def _decode_call(body: memoryview) -> Call:
     number, function_number = _CALL.unpack_from(body)
-    function = _NAMES[function_number & ~_STARTED]
+    function = _NAMES[function_number & _FUNCTION_BITS]
     is_started = function_number >= _STARTED
     if is_started and function not in STARTABLE:
         raise ProtocolBroken("frame", why=f"{function} cannot be started in the background")
@@ -501,9 +509,17 @@ def _decode_call(body: memoryview) -> Call:
         arguments.append(_text(data) if kind == "s" else bytes(data))
         received.append(data)
         at += value
-    if at != len(body):
+    not_after_ms = _DEADLINE.unpack_from(body, at)[0] if function_number & _HAS_DEADLINE else 0
+    if at + (_DEADLINE.size if not_after_ms else 0) != len(body):
         raise ProtocolBroken("frame", why="a host call has extra bytes after the last argument")
-    return Call(number, function, tuple(arguments), received=tuple(received), is_started=is_started)
+    return Call(
+        number,
+        function,
+        tuple(arguments),
+        received=tuple(received),
+        is_started=is_started,
+        not_after_ms=not_after_ms,
+    )
 
 
 class Parser:

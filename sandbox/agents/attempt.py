@@ -258,6 +258,7 @@ class Attempt:
         self.called.add(request.function.name)
         opened = self.context.open(request, is_started=call.is_started)
         opened.caller = call.caller
+        opened.not_after_ms = call.not_after_ms
         if call.is_started and not self.context.is_native:
             opened.caller = self.context.waiting_guest(call.number)
         if (completed := s3_fetch.completed(request.call, opened)) is not request.call:

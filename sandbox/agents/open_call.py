@@ -68,6 +68,7 @@ class OpenHostCall:
         waiting: What the call is waiting for, while its task can be suspended.
         is_woken: Whether an event that the call is waiting for has occurred since it last checked.
         leeway: How long the call may take in a cleanup, or None if a cleanup does not limit it.
+        not_after_ms: In tier 1, the end of the time for repeats of the call's step, or 0.
     """
 
     def __init__(self, shared: TaskContext, request: Request, *, is_started: bool) -> None:
@@ -77,6 +78,7 @@ class OpenHostCall:
         self.is_marked = self.is_replayed = self.is_woken = self.needs_flush = False
         self.is_approved = False
         self.leeway: Leeway | None = None
+        self.not_after_ms = 0
         self.caller: WaitingClient | None = None
         self._may_carry_private_data = False
         self.has_rate: bool | None = None

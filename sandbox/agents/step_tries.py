@@ -44,6 +44,7 @@ class StepTry:
         trouble_before: That of the process's connections, when the try began.
         strays_before: `StepTries._strays`, when the try began.
         harmless: The number of its calls that have ended without a lasting effect.
+        has_changed: One of its irreversible calls has got an answer.
         has_missed: A request could not be sent.
         is_marked: The doubt about its SQL is on disk.
         doubts: The numbers of its irreversible calls that have no known outcome.
@@ -57,6 +58,7 @@ class StepTry:
     trouble_before: ConnectionTrouble
     strays_before: int
     harmless: int = 0
+    has_changed: bool = False
     has_missed: bool = False
     is_refused: bool = False
     has_sent_sql: bool = False
@@ -133,6 +135,7 @@ class StepTries:
             this.harmless += 1
         elif code is FaultCode.UNKNOWN and request.call.is_irreversible:
             this.doubts.append(request.number)
+        this.has_changed |= code is None and request.call.is_irreversible
         this.has_missed |= is_request and code is FaultCode.UNAVAILABLE
         this.is_refused |= code is not None and code not in _PASSING
 
@@ -153,7 +156,8 @@ class StepTries:
         if terms.within_ms:
             doubts = self._store_doubts(this, calls)
             self._doubts[terms.series] += doubts
-            verdict |= {"doubts": doubts, "in_doubt": bool(doubts)}
+            has_changed = this.has_changed or this.has_sent_sql
+            verdict |= {"doubts": doubts, "in_doubt": bool(doubts), "has_changed": has_changed}
         return verdict | {"again": is_repeated, "never_connected": never_connected}
 
     def _never_connected(self, this: StepTry, calls: Collection[int]) -> bool:

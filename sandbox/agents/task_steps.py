@@ -140,7 +140,12 @@ class TaskSteps:
 
     def late_refusal(self, request: Request) -> Fault | None:
         """Return a fault if `request` could repeat an action after its step's time for that."""
-        this = self._try_of(request.number) if self._open and request.call.is_irreversible else None
+        if not request.call.is_irreversible:
+            return None
+        call = self._context.calls.get(request.number)
+        if call is not None and call.not_after_ms:  # tier 1 names the time, but not the try
+            return TOO_LATE if call.wall_ms() > call.not_after_ms else None
+        this = self._try_of(request.number) if self._open else None
         return TOO_LATE if this and self.tries.is_late(this, is_sql=False) else None
 
     def forget_tries(self, staged: Sequence[str], unknown_count: int) -> None:

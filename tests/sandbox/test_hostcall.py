@@ -49,7 +49,7 @@ def calls(draw: st.DrawFn) -> Call:
     function = draw(st.sampled_from(list(FUNCTIONS)))
     arguments = tuple(draw(ARGUMENTS[kind]) for kind in FUNCTIONS[function])
     is_started = function in STARTABLE and draw(st.booleans())
-    return Call(draw(u32), function, arguments, is_started=is_started)
+    return Call(draw(u32), function, arguments, is_started=is_started, not_after_ms=draw(u64))
 
 
 frames: st.SearchStrategy[Frame] = st.one_of(

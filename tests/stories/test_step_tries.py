@@ -1,12 +1,14 @@
 """A step that meets an outage, or is repeatable, gets further tries in both tiers."""
 
 import threading
+import time
 from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.client import NotCompleted, OutcomeUnknown, Rejected
+from akshi_mesh.features.approvals import operations as approvals
 from tests.promises import world
 from tests.promises.world import WAIT_S, reserved_port, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
@@ -27,6 +29,14 @@ approval.http_fetch = false
 
 [[journals]]
 name = "board{tier}"
+"""
+ASKING = """
+[[agents]]
+name = "asking"
+source = "../puppet.py"
+capabilities.http_fetch = true
+endpoints.allowed = ["private http://127.0.0.1:{site}/a"]
+approval.http_fetch = true
 """
 # `await` makes the text a coroutine, which the agent expects.
 START = "await asyncio.sleep(0)\nimport urllib.request\n"
@@ -72,7 +82,8 @@ def tiers(late_port):
     with world.directory() as at, running_bank() as bank:
         (at / "puppet.py").write_text(_PUPPET + _ASYNC)
         ports = {"site": bank.server_port, "late": late_port}
-        node = world.node(at, "ann", "".join(AGENT.format(tier=tier, **ports) for tier in (1, 2)))
+        agents = "".join(AGENT.format(tier=tier, **ports) for tier in (1, 2))
+        node = world.node(at, "ann", agents + ASKING.format(**ports))
         with world.running(node):
             yield [Tier(number, node, bank, None) for number in (1, 2)]
 
@@ -261,17 +272,70 @@ def test_timeline_does_not_show_a_step_that_timed_out_as_done(send):
         assert [(step["name"], step["status"]) for step in steps] == [("quote", "unfinished")]
 
 
-def test_tier_2_does_not_send_the_request_of_a_try_that_has_become_late(tiers):
-    code = """
-    @akshi.repeatable(within=4)
-    def pay():
-        if not kept:
-            kept.append("tried")
-            raise ValueError
-        time.sleep(3)
+def test_request_of_a_try_that_has_become_late_is_not_sent(tiers, send):
+    tasks = send("""
+    tried = []
+    def post(name):
         http.fetch(SITE + "/a/delayedTIER", method="POST")
+    async def post_async(name):
+        await http.fetch_async(SITE + "/a/delayedTIER", method="POST")
+    @akshi.repeatable(within=5)
+    async def pay(name):
+        tried.append(name)
+        if tried.count(name) == 1:
+            raise ValueError
+        await asyncio.sleep(4)
+        await (post_async(name) if name == "started" else asyncio.to_thread(post, name))
+    async def beside():
+        await asyncio.sleep(6)
+        await http.fetch_async(SITE + "/a/besideTIER", method="POST")
+    steps = [akshi.step_async(pay, name) for name in ("started", "thread")]
+    *errors, _ = await asyncio.gather(*steps, beside(), return_exceptions=True)
+    out = ["time for repeats" in str(error) for error in errors]
+    """)
+    assert list(map(out_of, tasks)) == [[True, True]] * 2
+    assert (posts(tiers, "delayed"), posts(tiers, "beside")) == ([0, 0], [1, 1])
+
+
+@pytest.mark.job("extended")
+def test_repeat_that_is_approved_too_late_is_not_sent(tiers):
+    code = """
+    @akshi.repeatable(within=6)
+    def pay():
+        http.fetch(SITE + "/a/drop-approvedTIER", method="POST")
     akshi.step(pay)
     """
-    task = tiers[1].send(START + tiers[1].filled(code))
-    assert "time for repeats" in failure(task).task["why"]
-    assert posts(tiers, "delayed") == [0, 0]
+    tier = tiers[0]
+    client = tier.node.process.client
+    task = client.send("self/asking", START + tier.filled(code))
+
+    def pending():
+        return list(client.call(approvals.list_, state="pending"))
+
+    for delay_s in (0, 6):
+        wait_until(pending, "the request of a try")
+        time.sleep(delay_s)
+        (request,) = pending()
+        client.call(approvals.answer, [request["id"]], hashes=[request["hash"]], decision="approve")
+    unknown = failure(task)
+    assert type(unknown) is OutcomeUnknown
+    assert "time for repeats" in unknown.task["why"]
+    assert posts(tiers, "drop-approved") == [1, 0]
+
+
+@pytest.mark.parametrize(("method", "kind"), [("POST", OutcomeUnknown), ("GET", NotCompleted)])
+def test_cancellation_between_two_tries_is_unknown_after_a_change(send, method, kind):
+    tasks = send(f"""
+    @akshi.repeatable(within=3_600)
+    def pay():
+        http.fetch(SITE + "/a/always-busyTIER", method="{method}")
+        raise ValueError("the bank's gateway has failed")
+    http.fetch(SITE + "/a/bookTIER", method="POST")
+    akshi.step(pay)
+    """)
+    for task in tasks:
+        wait_until(lambda task=task: "failed" in str(task.timeline()), "a failed try")
+        task.cancel()
+    for task in tasks:
+        ended = failure(task)
+        assert (type(ended), ended.task["state"]) == (kind, "TASK_STATE_CANCELED")

@@ -16,7 +16,7 @@ import akshi_jobs
 import akshi_limits
 from akshi_limits import Dropped, Pause, SetAside
 from componentize_py_types import Err
-from wit_world.imports import a2a, http_fetch, inference, mcp
+from wit_world.imports import a2a, http_fetch, inference, mcp, spend
 from wit_world.imports import task as _task
 
 FOREVER_MS = (1 << 32) - 1
@@ -37,6 +37,9 @@ _OF_THE_NODE = (
     '{"url": "http://assistant.akshi.internal/record-step',
 )
 _WITHDRAW = '{"withdraw": true}'
+_MAY_CHANGE = (http_fetch.fetch, mcp.call_tool, spend.charge)
+
+current_try = None  # the SDK's context variable for the try of a step
 
 _open = {}  # by number
 _queued = deque()
@@ -50,6 +53,7 @@ class _Started:
         self.function, self.arguments, self.future = function, arguments, future
         self.answer, self.is_dropped = None, False
         self.number = None  # once it is open
+        self.not_after_ms = _deadline_of(function)  # it may be started from another coroutine
         self.is_question = function is _task.ask
         if self.is_question and arguments[0].startswith("["):  # so that it can be withdrawn
             self.arguments = (f'{{"parts":{arguments[0]}}}',)
@@ -268,6 +272,7 @@ def _start_queued() -> None:
         _queued.remove(started)
         if started.future and started.future.cancelled():
             continue
+        _announce(started.not_after_ms)
         number = _answer(_task.start, _STARTABLE[started.function], json.dumps(started.arguments))
         if isinstance(number, Err):
             started.end(number)
@@ -280,7 +285,20 @@ def _is_asking() -> bool:
     return any(one.is_question and not one.is_dropped for one in _open.values())
 
 
+def _deadline_of(function) -> int:
+    """Return the time after which a call must not be sent, because it repeats a step. Else 0."""
+    calls = current_try.get() if current_try and function in _MAY_CHANGE else None
+    return calls.not_after_ms if calls else 0
+
+
+def _announce(not_after_ms: int) -> None:
+    """Have the worker add a deadline to the next call. This line is not a host call."""
+    if not_after_ms:
+        _task.log("akshi:not-after", str(not_after_ms))
+
+
 def _answer(function, *arguments):
+    _announce(_deadline_of(function))
     try:
         return function(*arguments)
     except Err as refusal:

@@ -56,6 +56,7 @@ class TryCalls:
         has_changed: One of those is neither a subtask nor a prompt.
         has_missed: A request could not be sent, as when its connection was refused.
         is_refused: The node or a person has refused a call.
+        not_after_ms: The time after which the node must refuse its irreversible calls, or 0.
         unknown: The refusals with the code "unknown", by their `id`.
     """
 
@@ -63,6 +64,7 @@ class TryCalls:
         self.attached: Parts = []
         self.has_missed = False
         self.is_refused = False
+        self.not_after_ms = 0
         self.unknown: dict[int, object] = {}
         self.has_acted = False
         self.has_changed = False

@@ -39,9 +39,10 @@ def repeatable[FunctionT: Callable[..., Any]](*, within: float) -> Callable[[Fun
     node or a person, or if the result cannot be stored. A failed try's journal entries, changes to
     records and attachments are dropped. Approvals and prices apply to each try.
 
-    No try begins later than `within` seconds after the first, even if the node was off. Pass the
-    time for which the other side remembers its keys. The step then raises the last try's error. If
-    any try may have had an effect, it raises `Fault` with the code "unknown" instead.
+    No try begins later than `within` seconds after the first, even if the node was off, and the
+    node refuses a repeated request that an approval delays beyond that. Pass the time for which the
+    other side remembers its keys. The step then raises the last try's error. If any try may have
+    had an effect, it raises `Fault` with the code "unknown" instead.
 
     The function must recognize its earlier tries by a key, so pass one as an argument, such as
     `task.id`. Outside a step, or inside another step, it is an ordinary function.
@@ -62,12 +63,14 @@ class Tries:
 
     Attributes:
         ending: How the current try has ended, for the node: "returned", "failed" or "again".
+        has_changed: A try that has ended may have changed something.
     """
 
     def __init__(self, name: str, function: object, definition: object) -> None:
         self._name = name
         self._within_ms: int = getattr(function, _WITHIN, 0) or getattr(definition, _WITHIN, 0)
         self._index = 0
+        self.has_changed = False
         self._paused_s = 0.0
         self._first_s: float | None = None
         self._last_error = ""
@@ -112,6 +115,8 @@ class Tries:
                 f"its time for repeats ended before the next try; it last raised {self._last_error}"
             )
             raise TimeoutError(why)
+        if self._index:  # an approval or an outage may yet delay its request
+            self._calls.not_after_ms = round(self._first_s * 1_000) + self._within_ms
 
     def judged(self, error: Exception) -> Json:
         """Decide about a try that has raised `error`, and return what its outcome must store."""
@@ -129,7 +134,12 @@ class Tries:
         self.ending = "again" if is_wanted else "failed"
         is_safe = (self.is_repeatable or calls.never_connected) and not calls.is_refused
         again = is_wanted and is_safe
-        return {"again": again, "in_doubt": calls.is_in_doubt, "first_s": self._first_s}
+        return {
+            "again": again,
+            "in_doubt": calls.is_in_doubt,
+            "has_changed": calls.has_changed,
+            "first_s": self._first_s,
+        }
 
     def clean_up(self, outcome: Json) -> None:
         """Undo what a try leaves behind, unless the node has done that. This may run twice."""
@@ -155,6 +165,7 @@ class Tries:
         """Move on from a try with `outcome` to the next one. Return None if there is none."""
         verdict = self._verdict or outcome
         self._is_in_doubt |= verdict.get("in_doubt", False)
+        self.has_changed |= verdict.get("has_changed", False)
         if not verdict.get("again"):
             return None
         pause_s = self._pause_s()

@@ -150,6 +150,7 @@ class _Step:
         count = next(runtime.state().step_counts.setdefault(digest, itertools.count()))
         label = "".join(letter for letter in self._name if letter.isalnum() or letter == "_")
         self._key = f"{label[:64] or 'step'} {digest} {count}"
+        self._half_done = f"the step {self._name} ({digest[:8]} {count}) had acted, but not ended"
         self.tries = Tries(self._name, function, definition)
         self._number = 0
         self._state: SdkState | None = None  # if the step is recorded
@@ -161,6 +162,10 @@ class _Step:
     def next_try(self) -> float | None:
         """Prepare another try, and return the pause before it. Return None if there is none."""
         pause_s = self.tries.next_pause_s(self.outcome)
+        if self.tries.has_changed:
+            # Until the step ends, the agent cannot know what its cleanup would have to undo.
+            doubts = runtime.state().cancellation.doubts
+            (doubts.discard if pause_s is None else doubts.add)(self._half_done)
         if pause_s is not None:
             self.outcome = {}
             self._state = self._cause = None
