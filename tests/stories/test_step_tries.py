@@ -35,7 +35,7 @@ ASKING = """
 name = "asking"
 source = "../puppet.py"
 capabilities.http_fetch = true
-endpoints.allowed = ["private http://127.0.0.1:{site}/a"]
+endpoints.allowed = ["private http://127.0.0.1:{site}/a", "private http://127.0.0.1:{late}/a"]
 approval.http_fetch = true
 """
 # `await` makes the text a coroutine, which the agent expects.
@@ -103,6 +103,17 @@ def failure(task):
     with pytest.raises(NotCompleted) as failed:
         task.result(wait_s=WAIT_S)
     return failed.value
+
+
+def approve(task, client, *, after_s=0):
+    def pending():
+        assert not task.info()["final"], task.info()["why"]
+        return list(client.call(approvals.list_, state="pending"))
+
+    wait_until(pending, "a request for approval")
+    time.sleep(after_s)
+    (request,) = pending()
+    client.call(approvals.answer, [request["id"]], hashes=[request["hash"]], decision="approve")
 
 
 def posts(tiers, name):
@@ -308,15 +319,8 @@ def test_repeat_that_is_approved_too_late_is_not_sent(tiers):
     tier = tiers[0]
     client = tier.node.process.client
     task = client.send("self/asking", START + tier.filled(code))
-
-    def pending():
-        return list(client.call(approvals.list_, state="pending"))
-
-    for delay_s in (0, 6):
-        wait_until(pending, "the request of a try")
-        time.sleep(delay_s)
-        (request,) = pending()
-        client.call(approvals.answer, [request["id"]], hashes=[request["hash"]], decision="approve")
+    approve(task, client)
+    approve(task, client, after_s=6)
     unknown = failure(task)
     assert type(unknown) is OutcomeUnknown
     assert "time for repeats" in unknown.task["why"]
@@ -339,3 +343,18 @@ def test_cancellation_between_two_tries_is_unknown_after_a_change(send, method, 
     for task in tasks:
         ended = failure(task)
         assert (type(ended), ended.task["state"]) == (kind, "TASK_STATE_CANCELED")
+
+
+def test_approved_request_that_met_an_outage_is_asked_again_after_a_resume(tiers, late_port):
+    node = tiers[0].node
+    client = node.process.client
+    post = f"http.fetch('http://127.0.0.1:{late_port}/a/resumed', method='POST')"
+    task = client.send("self/asking", f"{START}akshi.approval('Pay?')\nout = {post}.status")
+    for _ in ("the decision", "the request"):
+        approve(task, client)
+    wait_until(lambda: task.info()["is_held"], "the pause")
+    with running_bank(late_port) as bank:
+        node.must("task", "resume", task.id)
+        approve(task, client)
+        assert out_of(task) == 200
+    assert bank.paths == ["/a/resumed"]

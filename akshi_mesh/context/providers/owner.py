@@ -111,6 +111,9 @@ class ApprovalsProvider(Protocol):
         This covers the owner's own tasks, and runs in the caller's transaction.
         """
 
+    def forget_calls(self, task_id: bytes, after: int) -> None:
+        """Let a task ask again for its calls after `after`, in the caller's transaction."""
+
     def public_fact(self, task_id: bytes, number: int) -> str | None:
         """Return the fact that a task's call `number` was approved to store as not private."""
 

@@ -168,6 +168,9 @@ class ApprovalService:
     def purge(self, agent: str, task_id: bytes | None, why: str) -> None:
         self.local.purge(agent, task_id, why)
 
+    def forget_calls(self, task_id: bytes, after: int) -> None:
+        self.local.table.forget_calls(task_id, after)
+
     def public_fact(self, task_id: bytes, number: int) -> str | None:
         return public_fact(self.local.table, task_id, number)
 

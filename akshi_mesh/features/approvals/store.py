@@ -124,6 +124,16 @@ class ApprovalStore:
         )
         return None if found is None else Approval.decode(found)
 
+    def forget_calls(self, task_id: bytes, after: int) -> None:
+        """Let a task ask anew for the calls after `after`, which had no effect and are made again.
+
+        Their used approvals stay used, but `last_of_call` no longer finds them.
+        """
+        self._database.execute(
+            "UPDATE approvals SET number = -1 WHERE task_id = ? AND number > ? AND standing = ?",
+            (task_id, after, ApprovalState.USED.value),
+        )
+
     def open_of_task(self, task_id: bytes) -> list[Approval]:
         return self._read("SELECT record FROM approvals WHERE task_id = ? AND is_open", (task_id,))
 

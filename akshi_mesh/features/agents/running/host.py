@@ -290,6 +290,7 @@ class AgentHost:
             unpin=lambda task_id: self._codes.unpin(task_id),
             add_post=lambda post: node.posts.add(post),
             wall_ms=wall_ms,
+            forget_approvals=lambda task_id, after: node.approvals.forget_calls(task_id, after),
         )
         return Ports(
             memory=calls,

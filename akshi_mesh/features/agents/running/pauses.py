@@ -43,6 +43,7 @@ class PauseAdapter:
 
     Attributes:
         unpin: Lets a task run its agent's current code, in the open transaction.
+        forget_approvals: Lets a task's calls after a number ask for approval again, likewise.
     """
 
     mesh: SyncEngine
@@ -53,6 +54,7 @@ class PauseAdapter:
     unpin: Callable[[bytes], None]
     add_post: Callable[[NewPost], object]
     wall_ms: Callable[[], int]
+    forget_approvals: Callable[[bytes, int], None] = lambda _task_id, _number: None
 
     def __post_init__(self) -> None:
         self._pauses = self.tables.pauses
@@ -101,6 +103,7 @@ class PauseAdapter:
     async def forget_after(self, task_id: bytes, number: int) -> None:
         with self.calls.transaction():
             self._running.set_last_lasting(task_id, number)
+            self.forget_approvals(task_id, number)
         await self.calls.rewind(task_id)
 
     @refuse_without_storage()
