@@ -323,6 +323,23 @@ def test_erasing_a_task_deletes_its_events_and_those_of_its_subtasks(firms):
     assert set(first_ids) == {(bytes.fromhex(kept.id),)}
 
 
+def test_erasing_a_task_ends_the_cleanup_of_its_subtask_and_erases_that_too(firms):
+    child = (
+        "notify('cut')\ntry: task.ask('zqx2?')\nexcept akshi.Cancelled: akshi.sleep(3_600); raise"
+    )
+    code = f"""
+    out = akshi.a2a.send('self/claims1', {child!r})
+    akshi.a2a.wait([out], 60_000)
+    akshi.a2a.cancel(out)
+    """
+    parent = firms.send(code, "front", firms.shop)
+    subtask = bytes.fromhex(out_of(parent))
+    row = "SELECT finished_ms IS NOT NULL, title = '' FROM tasks_received WHERE id = ?"
+    assert firms.rows(row, subtask) == [(0, 0)]
+    firms.shop.must("task", "remove", parent.id, "--yes")
+    wait_until(lambda: firms.rows(row, subtask) == [(1, 1)], "the erasure of the subtask")
+
+
 def test_waits_and_events_survive_a_kill_but_not_a_removal_meanwhile(firms):
     code = "out = [receive('first'), receive('second')]"
     waiting = {}

@@ -18,6 +18,8 @@ from sync.tasks.store import TaskStore
 
 # Deletes a feature's data about a task. The arguments are the peer's key and the task id.
 EraseTask = Callable[[bytes, bytes], Awaitable[None]]
+_END_S = 2.0  # a task that ends without its cleanup is killed after half a second
+_CHECK_S = 0.05
 
 
 async def _erase_nothing(_key: bytes) -> None:
@@ -36,6 +38,7 @@ class TaskEraser:
         erase_workspace: deletes a conversation's files, or returns False if they are in use.
         devices: returns the keys of the owner's other devices.
         erase_delegated: deletes the conversations that a conversation had with other agents.
+        abort: ends a sent task without its cleanup, if it runs on this node.
         on_history_erased: called with an agent's name when a history that it could search is
             deleted, possibly inside the deleting transaction.
     """
@@ -48,6 +51,7 @@ class TaskEraser:
     erase_workspace: Callable[[bytes], Awaitable[bool]]
     devices: Callable[[], Collection[bytes]] = tuple
     erase_delegated: Callable[[bytes], Awaitable[None]] = _erase_nothing
+    abort: Callable[[bytes], None] = lambda _task_id: None
     on_history_erased: Sequence[Callable[[str], None]] = ()
 
     async def erase_sent(self, peer: bytes, task_ids: Sequence[bytes]) -> None:
@@ -178,6 +182,7 @@ class TaskEraser:
 
     async def _erase_with_subtasks(self, peer: bytes, task_id: bytes) -> list[bytes]:
         """Erase a received task and its subtasks, and return the ids of the local subtasks."""
+        await self._end_cleanups(task_id)
         inner = []
         for other, subtask in self.store.sent.ended_of(task_id):
             await self.erase_sent(other, [subtask])
@@ -191,6 +196,22 @@ class TaskEraser:
                 self.store.count(peer, kept_bytes=-freed)
         await trio.lowlevel.checkpoint()
         return inner
+
+    async def _end_cleanups(self, task_id: bytes) -> None:
+        """End a finished task's cancelled subtasks, whose cleanups could take days.
+
+        A later round erases those that do not end in time, such as the subtasks on other nodes.
+        """
+        sent = self.store.sent
+        cancelled = [task for task in map(sent.get, sent.open_of(task_id)) if task and task.cancel]
+        for subtask in cancelled:
+            self.abort(subtask.id)
+            with self.database.transaction():
+                self.store.conversations.dropped.add_task(subtask.id, subtask.peer, "")
+        local = [subtask.id for subtask in cancelled if subtask.peer == self.me]
+        with trio.move_on_after(_END_S):
+            while not all(map(self.is_delivered, local)):  # noqa: ASYNC110 - that has no event
+                await trio.sleep(_CHECK_S)
 
     async def _erase_feature_data(self, peer: bytes, task_id: bytes) -> None:
         for erase in self.others:

@@ -130,6 +130,11 @@ class ForgetService:
             await self.eraser.erase_sent(peer, task_ids)
         return sum(map(len, by_peer.values()))
 
+    def abort(self, task_id: bytes) -> None:
+        """Cancel a task that is being erased. If it runs on this node, it gets no cleanup."""
+        with self.mesh.transaction():
+            self.mesh.after_commit(self.mesh.tasks.abort(task_id, BY_SENDER, self.clock()))
+
     def forget_task(self, peer: bytes, agent: str, task_id: bytes) -> bytes:
         """Ask `peer` to erase a task without a context ID, and return the key for `wait`."""
         conversation = sent_conversation(peer, agent, task_id.hex(), None)

@@ -882,6 +882,7 @@ def _forgetting(node: NodeContext) -> ForgetService:
         send=lambda peer, body: node.links.send(peer, FORGET, body),
         clock=now,
     )
+    eraser.abort = service.abort
     node.router.on_message[FORGET] = service.take
     node.observers.append(service)
     node.runs.append(service.run)
