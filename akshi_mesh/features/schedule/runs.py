@@ -33,6 +33,7 @@ from sync.storage.database import Database
 from sync.tasks.conversations import received_key, sent_conversation
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.dialogue import compact
+from sync.tasks.receiver import BY_SENDER
 from sync.tasks.sender import NewTask
 from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView
@@ -299,10 +300,10 @@ class RunTracker:
         self.database.execute("DELETE FROM schedule_outcomes WHERE schedule = ?", (schedule,))
 
     def cancel_of(self, creator: bytes) -> None:
-        """Cancel the runs that a device created, in the caller's transaction."""
+        """End the runs that a device created, without a cleanup, in the caller's transaction."""
         for row in self._rows("creator = ?", creator):
             if self.is_open(row.task):
-                self.mesh.after_commit(self.mesh.tasks.cancel(row.task, self.clock()))
+                self.mesh.after_commit(self.mesh.tasks.abort(row.task, BY_SENDER, self.clock()))
             sql = "UPDATE schedule_runs SET conversation = NULL WHERE task = ?"
             self.database.execute(sql, (row.task,))
 

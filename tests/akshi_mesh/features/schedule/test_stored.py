@@ -22,6 +22,7 @@ from sandbox.rules.origins import UNTYPED
 from sync.tasks.conversations import StoredMessage, sent_conversation
 from sync.tasks.device_context import DeviceContext
 from sync.tasks.messages import Failed
+from sync.tasks.store import TaskStore
 from tests.akshi_mesh.features.schedule.owner import (
     CHAT,
     HOURLY,
@@ -144,6 +145,27 @@ def test_lost_device_loses_its_schedules_and_runs(node):
     node.stored.device_removed(RemovedDevice(LAPTOP.public_key, "laptop", is_lost=True))
     assert [info.text for info in node.service.all()] == ["Mine"]
     assert node.open_tasks() == []
+
+
+def test_run_of_a_lost_device_ends_without_a_cleanup(node):
+    def deliver():
+        sent = node.mesh._output.sent
+        while sent:
+            node.mesh.message(*sent.pop(0))
+
+    add(node, "run", HOURLY)
+    task_id = start_run(node)
+    store = TaskStore(node.database)
+    node.mesh.tasks.cleanups.can_clean_up.fill(lambda _agent: True)
+    node.mesh.tasks.receiver.devices.is_own.fill(lambda _peer: True)
+    node.mesh.link_up(NODE.public_key)
+    deliver()
+    assert store.received.get(task_id).finished_ms is None
+    with node.mesh.transaction():
+        store.running.note_act(task_id)
+    node.stored.device_removed(RemovedDevice(LAPTOP.public_key, "laptop", is_lost=True))
+    deliver()
+    assert store.received.get(task_id).finished_ms is not None
 
 
 def test_retired_devices_reminder_still_arrives(node):
