@@ -21,7 +21,7 @@ from collections import defaultdict
 from collections.abc import Coroutine
 from dataclasses import dataclass, replace
 from enum import Enum, StrEnum, auto
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import trio
 
@@ -77,8 +77,25 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class _Refused:
-    request: Request
-    was_sent: bool
+    """What a verdict needs to know. The request is not kept, because a guest can make many."""
+
+    key: object
+    is_lost: bool  # it is irreversible, and was cut off
+    is_for_subtasks: bool
+    is_long_wait: bool
+    asks_sender: bool
+    may_change: bool
+
+    @classmethod
+    def of(cls, request: Request, *, was_sent: bool) -> Self:
+        return cls(
+            key=_key_of(request),
+            is_lost=was_sent and request.call.is_irreversible,
+            is_for_subtasks=isinstance(request.call, WaitForTasks),
+            is_long_wait=_is_long_wait(request),
+            asks_sender=_asks_sender(request),
+            may_change=_may_change(request),
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,7 +236,8 @@ class Cleanup:
             self._start_clock()  # the replay of the task's earlier work does not count
         if is_notice:
             assert isinstance(answer, Fault), "a notice is a fault"
-            self._refused[call.number] = _Refused(request, answer.code is FaultCode.UNKNOWN)
+            was_sent = answer.code is FaultCode.UNKNOWN
+            self._refused[call.number] = _Refused.of(request, was_sent=was_sent)
             if request.function is BeginStep:
                 steps.note_refused(call.number)
 
@@ -246,18 +264,17 @@ class Cleanup:
         found = self._refused.get(refused)
         if found is None:
             raise ActFailed(FaultCode.INVALID, f"call {refused} was not refused for a cancellation")
-        request = found.request
-        if place == Place.OTHER or (found.was_sent and request.call.is_irreversible):
+        if place == Place.OTHER or found.is_lost:
             return Verdict.RAISE
         if place == Place.RESULT:
-            return Verdict.RESULT if isinstance(request.call, WaitForTasks) else Verdict.RAISE
+            return Verdict.RESULT if found.is_for_subtasks else Verdict.RAISE
         if self._calls >= CALLS_MAX:
             return Verdict.CUT_OFF
         if place == Place.STEP:
             return Verdict.STEP if self._may_finish else Verdict.RAISE
-        if _is_long_wait(request) and not self._has_raised:
+        if found.is_long_wait and not self._has_raised:
             return Verdict.CUT_OFF if place == Place.FINALLY else Verdict.RAISE
-        return Verdict.NO_QUESTION if _asks_sender(request) else Verdict.CLEANUP
+        return Verdict.NO_QUESTION if found.asks_sender else Verdict.CLEANUP
 
     def apply(self, refused: int, verdict: str) -> None:
         found = self._refused.pop(refused, None)
@@ -267,7 +284,7 @@ class Cleanup:
         elif found is not None and verdict != Verdict.NO_QUESTION:
             self._calls += verdict != Verdict.RESULT
             leeway = Leeway.FINISH if verdict == Verdict.STEP else Leeway.FULL
-            self._permits[_key_of(found.request)].append(leeway)
+            self._permits[found.key].append(leeway)
 
     # --- for SQL, which bypasses the gate ---------------------------------------------------------
 
@@ -314,10 +331,10 @@ class Cleanup:
         task_id = self._context.task.id
         # The SDK has not asked about these, so another library may have hidden their refusal. The
         # exception is the wait of a request, whose subtask may have completed anyway.
-        hidden = [refused.request for refused in self._refused.values()]
-        hidden = [request for request in hidden if request.function is not WaitForTasks]
+        hidden = [refused for refused in self._refused.values() if not refused.is_for_subtasks]
+        has_lost_change = any(refused.may_change for refused in hidden)
         has_half_step = not self._changing_steps.isdisjoint(self._context.steps.open)
-        is_whole = not (self._is_cut_off or has_half_step or any(map(_may_change, hidden)))
+        is_whole = not (self._is_cut_off or has_half_step or has_lost_change)
         is_untouched = is_whole and not (self._has_raised or hidden)
         if isinstance(outcome, AttemptFailed):
             if is_untouched and outcome.code in _OWN_FAILURES:

@@ -2,6 +2,7 @@
 
 import json
 import random
+import tracemalloc
 from types import SimpleNamespace
 
 import pytest
@@ -164,6 +165,20 @@ async def test_refusal_that_the_sdk_has_not_seen_leaves_a_doubt():
     await run.call(*SEND)
     await run.ask(SLEEP, "other")
     assert (run.cleanup.judged(DONE), run.cleaned) == (AttemptCancelled(), [])
+
+
+async def test_node_does_not_keep_the_content_of_refused_calls(autojump_clock):
+    run = Run()
+    large = json.dumps([{"text": "x" * 50_000}])
+    await run.call("a2a.send", "friend/reader", large)
+    tracemalloc.start()
+    try:
+        for number in range(1, 41):
+            assert await run.call("a2a.send", "friend/reader", large) == notice(number)
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert kept_bytes < 10 * len(large)
 
 
 async def test_task_that_was_never_told_keeps_its_outcome_unless_it_lost_a_subtask():
