@@ -181,6 +181,6 @@ def lock_limit_ms(task: ReceivedTask, now_ms: int, limits: TaskLimits) -> int | 
 
 def subtask_expiry_ms(parent: ReceivedTask, attempt_expires_ms: int) -> int | None:
     """Return `NewTask.expires_ms` for a subtask: its parent's signed expiry, or the default."""
-    if not parent.extends_to_ms:
+    if not parent.extends_to_ms or parent.cancel:  # the subtasks of a cleanup share its days
         return attempt_expires_ms
     return parent.expires_ms if parent.expires_ms < parent.extends_to_ms else None

@@ -259,6 +259,19 @@ def test_subtask_gets_a_day_to_begin_and_never_outlives_its_parent(parent_order,
     assert row.latest_expiry_ms == END_MS
 
 
+@pytest.mark.parametrize("day", [2, 29])
+def test_subtask_of_a_cleanup_may_begin_for_as_long_as_the_cleanup_lasts(day):
+    ann, bob = pair()
+    parent = begun(ann, bob)
+    sleep(day, ann, bob)
+    with bob.db.transaction():
+        bob.tasks.cleanups.begin(bob.store.received.get(parent), "why", bob.clock.now.wall_ms)
+    ends_ms = bob.tasks.cleanups.due()[parent]
+    signed_ms = subtask_expiry_ms(bob.store.received.get(parent), ends_ms)
+    subtask = bob.submit(ann, origin=Origin(parent, 0), expires_ms=signed_ms, extends_to_ms=ends_ms)
+    assert bob.store.sent.get(subtask).expires_ms == ends_ms
+
+
 @pytest.mark.parametrize(
     "order",
     [
