@@ -8,8 +8,10 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.client import NotCompleted, connect
+from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.client import operations as clients
 from akshi_mesh.features.task import operations as tasks
+from sync.tasks.pauses import ERASED
 from tests.promises.world import WAIT_S, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.stories.both_tiers import out_of, wait_question
@@ -141,6 +143,28 @@ def test_api_client_never_gets_the_error_of_its_task(desk):
         assert ERROR not in json.dumps(task.info())
         task.cancel()
         assert ERROR not in json.dumps(failure(task))
+
+
+def test_task_of_a_draft_fails_instead_of_pausing(desk):
+    owner = desk.insurer.process.client
+    draft_id = owner.call(agents.load_draft, "claims1", owner.call(agents.build, "claims1").found)
+    sent = owner.call(tasks.send, "self/claims1", DECIDE + "raise KeyError", message_id=draft_id)
+    task = owner.task(sent["id"])
+    desk.approve(1)
+    desk.wait_at_rest(task)
+    assert task.info()["state"] == "TASK_STATE_FAILED"
+
+
+def test_erasing_a_journal_entry_erases_the_errors_that_may_quote_it(desk):
+    out_of(desk.send(1, "akshi.journal.append('note', 'zqx-entry')"))
+    task = desk.send(1, DECIDE + "raise KeyError('zqx-entry')")
+    desk.approve(1)
+    desk.wait_at_rest(task)
+    assert "zqx-entry" in desk.here(task)["error"]
+    (entry,) = desk.insurer.must("journal", "read", "claims1", "--json").objects
+    desk.insurer.must("journal", "erase", "claims1", entry["id"], "--yes")
+    assert (desk.here(task)["is_held"], desk.here(task)["error"]) == (True, ERASED)
+    desk.insurer.must("task", "cancel", task.id)
 
 
 @pytest.mark.job("extended")
