@@ -9,11 +9,14 @@ import pytest
 import trio
 import trio.testing
 
+from identity.trust import Capability
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.cleanup import CALLS_MAX, FINISH_S, NO_CLEANUP, NOTICE
 from sandbox.capabilities.cleanup import URL, CleanUp, Place
 from sandbox.errors import Fault, FaultCode, MalformedInput
 from sandbox.ports import AttemptCancelled, AttemptCompleted, AttemptFailed
+from sandbox.rules.approvals import ApprovalRule
+from sandbox.rules.endpoint import EndpointRule
 from tests.sandbox.agents.scripted_guest import Guest
 from tests.sandbox.fakes import NOW_MS, PARTS, FakeNode, spec, task
 
@@ -26,7 +29,7 @@ DONE = AttemptCompleted(PARTS)
 class Run:
     """An attempt of a Python agent, whose task is cancelled."""
 
-    def __init__(self, node=None, *, is_due=True, **changes):
+    def __init__(self, node=None, *, is_due=True, http=None, **changes):
         self.node = node or FakeNode()
         self.expiry_ms = NOW_MS + 10**9 if is_due else None
         self.cleaned = []
@@ -37,7 +40,8 @@ class Run:
             note_cleaned_up=self.cleaned.append,
         )
         agent = spec(**{"source": "agent.py", "wasm_path": ""} | changes)
-        self.attempt = Attempt(self.node.host_context(cleanups=port).agent_context(agent), task())
+        host_context = self.node.host_context(cleanups=port, http=http)
+        self.attempt = Attempt(host_context.agent_context(agent), task())
         self.call = Guest(self.attempt)
         self.cleanup = self.attempt.context.cleanup
 
@@ -139,6 +143,26 @@ async def test_open_wait_ends_and_progress_no_longer_renews_the_time_limit(autoj
     await trio.sleep(1)
     await run.call("task.progress", "busy")
     assert run.attempt.deadline_s == deadline_s
+
+
+@pytest.mark.parametrize(("method", "verdict"), [("POST", "raise"), ("GET", "cleanup")])
+async def test_request_that_was_cut_off_in_finally_is_only_repeated_if_it_reads(
+    method, verdict, autojump_clock
+):
+    async def fetch(_request):
+        run.cancel()
+        await trio.sleep_forever()
+
+    run = Run(
+        is_due=False,
+        http=SimpleNamespace(fetch=fetch),
+        capabilities=frozenset({Capability.HTTP_FETCH}),
+        endpoints=(EndpointRule.parse("a.org"),),
+        approval={Capability.HTTP_FETCH: ApprovalRule("never")},
+    )
+    cut = await run.call("http-fetch.fetch", json.dumps({"url": "https://a.org", "method": method}))
+    assert cut.code is FaultCode.UNKNOWN
+    assert await run.verdict(cut, "finally") == verdict
 
 
 async def test_replay_repeats_the_verdicts_and_sends_nothing_twice():

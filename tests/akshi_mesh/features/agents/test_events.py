@@ -55,6 +55,20 @@ async def test_event_waits_for_thirty_days_and_is_then_deleted(port, monkeypatch
         assert bool(port.node.tasks.events.owners()) is is_kept
 
 
+@pytest.mark.parametrize("erased", [b"first", b"other"])
+async def test_erasure_finds_an_event_after_the_rows_of_its_tasks_are_gone(port, erased):
+    task = task_of(BOB)
+    parents = {task.id: b"middle", b"middle": b"first"}
+    rows = {task_id: SimpleNamespace(origin_task=parent) for task_id, parent in parents.items()}
+    port.node.tasks.sent = SimpleNamespace(get=rows.get)
+    add(port, task)
+    rows.clear()
+    await port.erase_task(b"", erased)
+    assert port.has(task, BOB, "key") is (erased != b"first")
+    await port.erase_task(b"", task.id)
+    assert not port.has(task, BOB, "key")
+
+
 def test_all_agents_of_a_node_share_its_quota_and_a_take_frees_it(port):
     add(port, task_of(f"{BOB}/garage"), PER_PARTY_MAX)
     assert refusal_of(port, task_of(f"{BOB}/office")) is FaultCode.RATE_LIMITED
