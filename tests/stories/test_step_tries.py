@@ -295,7 +295,7 @@ def test_request_of_a_try_that_has_become_late_is_not_sent(tiers, send):
         tried.append(name)
         if tried.count(name) == 1:
             raise ValueError
-        await asyncio.sleep(4)
+        await asyncio.sleep(4.5)
         await (post_async(name) if name == "started" else asyncio.to_thread(post, name))
     async def beside():
         await asyncio.sleep(6)
