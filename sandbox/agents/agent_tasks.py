@@ -395,8 +395,6 @@ class AgentTasks:
         postgres = attempt.context.steps.postgres
         if postgres is not None and isinstance(outcome, AttemptFailed) and not outcome.pauses:
             postgres.note_failed()
-        if isinstance(outcome, AttemptFailed) and attempt.context.steps.has_crashed:
-            return outcome  # an exit has the code of the agent's own error, but ends no cleanup
         return attempt.context.cleanup.judged(outcome)
 
     def _data_refusal(self, task: TaskRun) -> AttemptFailed | None:

@@ -337,7 +337,9 @@ class Cleanup:
         is_whole = not (self._is_cut_off or has_half_step or has_lost_change)
         is_untouched = is_whole and not (self._has_raised or hidden)
         if isinstance(outcome, AttemptFailed):
-            if is_untouched and outcome.code in _OWN_FAILURES:
+            # An exit has the code of the agent's own error, although no handler has run.
+            is_own = outcome.code in _OWN_FAILURES and not self._context.steps.has_exited
+            if is_untouched and is_own:
                 self._port.note_cleaned_up(task_id)
             return outcome
         if is_untouched and not self._port.has_lost_subtask(task_id):

@@ -108,6 +108,11 @@ class TaskSteps:
         """Whether the process of a task with steps has exited before it reported an outcome."""
         return self._has_exited and (self.has_begun or self.has_skipped)
 
+    @property
+    def has_exited(self) -> bool:
+        """Like `has_crashed`, but also for a task without steps."""
+        return self._has_exited
+
     def note_exit(self) -> None:
         self._has_exited = True
 
