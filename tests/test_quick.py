@@ -34,7 +34,7 @@ def test_module_imported_from_package_selects_importing_test():
 
 def test_module_imported_with_in_jail_selects_importing_test():
     files = quick.tests_of("sandbox/runtimes/native/in_jail/acp/akshi_patch.py")
-    assert Path("tests/sandbox/runtimes/loopback/test_patch.py") in files
+    assert Path("tests/sandbox/runtimes/loopback/test_patch_base.py") in files
 
 
 def test_every_source_file_selects_all_tests_that_import_it():

@@ -27,7 +27,7 @@ from sandbox.ports import FINISHED_SQL, AttemptFailed
 from sandbox.rules import postgres_admission, postgres_labels
 from sandbox.rules.labels import CLEAN, LabelRules
 from sandbox.runtimes.base import DATABASE_MARK, STEP_HASH_PREFIX
-from sandbox.runtimes.postgres_port import ConnectionTrouble, DatabaseTraffic
+from sandbox.runtimes.postgres_port import ConnectionFailures, DatabaseTraffic
 
 POLL_S: Final = 0.5  # how long a shutdown may wait for a task that is now waiting for the user
 _NO_CALL: Final = -1  # stands for the number of a host call, in the audit log and in doubts
@@ -52,7 +52,7 @@ class TaskPostgres:
         self.end_if_refused: Callable[[], Fault | None] = lambda: _ENDED
         self.used_outside = ""
         self.keeps_mark = False
-        self.trouble = ConnectionTrouble()
+        self.failures = ConnectionFailures()
         self._excused_cuts = 0
         self._context = context
         self._steps = context.steps

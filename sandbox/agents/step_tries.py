@@ -25,7 +25,7 @@ from sandbox.capabilities.base import Effect, TryEnding, TryTerms
 from sandbox.errors import Fault, FaultCode
 from sandbox.gate import Answer, Request
 from sandbox.runtimes.base import DATABASE_MARK, RETRY_MARK
-from sandbox.runtimes.postgres_port import ConnectionTrouble
+from sandbox.runtimes.postgres_port import ConnectionFailures
 
 if TYPE_CHECKING:
     from sandbox.agents.task_context import TaskContext
@@ -41,7 +41,7 @@ class StepTry:
     Attributes:
         first_ms: When the first try of a repeatable step began.
         is_resumed: An earlier attempt has begun this try, and may have sent SQL.
-        trouble_before: That of the process's connections, when the try began.
+        failures_before: That of the process's connections, when the try began.
         strays_before: `StepTries._strays`, when the try began.
         harmless: The number of its calls that have ended without a lasting effect.
         has_changed: One of its irreversible calls has got an answer.
@@ -55,7 +55,7 @@ class StepTry:
     terms: TryTerms
     first_ms: int
     is_resumed: bool
-    trouble_before: ConnectionTrouble
+    failures_before: ConnectionFailures
     strays_before: int
     harmless: int = 0
     has_changed: bool = False
@@ -94,11 +94,11 @@ class StepTries:
             first_ms = self._first_ms.setdefault(terms.series, began_ms)
             self._doubts[terms.series] += stored.get("doubts", ())
         is_resumed = number in self._context.answers.earlier_calls()
-        return StepTry(number, terms, first_ms, is_resumed, replace(self._trouble()), self._strays)
+        return StepTry(number, terms, first_ms, is_resumed, replace(self._failures()), self._strays)
 
-    def _trouble(self) -> ConnectionTrouble:
+    def _failures(self) -> ConnectionFailures:
         postgres = self._context.steps.postgres
-        return ConnectionTrouble() if postgres is None else postgres.trouble
+        return ConnectionFailures() if postgres is None else postgres.failures
 
     def is_late(self, this: StepTry, *, is_sql: bool) -> bool:
         """Return whether the try could repeat an action after the other side has forgotten it.
@@ -148,7 +148,7 @@ class StepTries:
             self._clear([*own, *self._doubts.pop(terms.series, ())])
             return verdict
         never_connected = self._never_connected(this, calls)
-        is_refused = this.is_refused or self._trouble().refusals > this.trouble_before.refusals
+        is_refused = this.is_refused or self._failures().refusals > this.failures_before.refusals
         is_safe = bool(terms.within_ms or never_connected) and not is_refused
         is_repeated = ending is TryEnding.AGAIN and is_safe
         if is_repeated and this.staged:
@@ -165,9 +165,9 @@ class StepTries:
             return False
         if self._may_have_strayed(this):
             return False
-        trouble = self._trouble()
-        has_failed_login = trouble.failed_logins > this.trouble_before.failed_logins
-        return this.has_missed or has_failed_login or trouble.take_lost()
+        failures = self._failures()
+        has_failed_login = failures.failed_logins > this.failures_before.failed_logins
+        return this.has_missed or has_failed_login or failures.take_lost()
 
     def _may_have_strayed(self, this: StepTry) -> bool:
         """Return whether the try may have acted through a call that does not name its step."""

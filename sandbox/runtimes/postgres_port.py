@@ -44,7 +44,7 @@ class DatabaseTraffic:
 
 
 @dataclass(slots=True)
-class ConnectionTrouble:
+class ConnectionFailures:
     """Counts why a process's connections have failed, which decides whether a step is repeated.
 
     Attributes:
@@ -85,9 +85,9 @@ class AgentPostgresPort(Protocol):
 
 
 class TaskPostgresPort(Protocol):
-    """One attempt's use of its agent's databases. The relay sets `trouble` to its process's."""
+    """One attempt's use of its agent's databases. The relay sets `failures` to its process's."""
 
-    trouble: ConnectionTrouble
+    failures: ConnectionFailures
 
     @property
     def agent(self) -> AgentPostgresPort: ...

@@ -6,7 +6,7 @@ import pytest
 
 from sandbox.agents.step_tries import StepTries
 from sandbox.capabilities.base import TryEnding, TryTerms
-from sandbox.runtimes.postgres_port import ConnectionTrouble
+from sandbox.runtimes.postgres_port import ConnectionFailures
 
 
 @pytest.mark.parametrize("before", ["nothing", "sql", "refusal", "crash with retry", "open post"])
@@ -15,12 +15,12 @@ def test_failed_login_is_repeated_only_if_nothing_came_before(before):
     context.agent.postgres = [Mock(retry=True)]
     context.answers.earlier_calls.return_value = {4: b""} if before == "crash with retry" else {}
     context.steps.has_call.return_value = False
-    trouble = context.steps.postgres.trouble = ConnectionTrouble()
+    failures = context.steps.postgres.failures = ConnectionFailures()
     tries = StepTries(context)
     this = tries.begin(4, TryTerms("book"), {"step": 4})
     this.has_sent_sql = before == "sql"
-    trouble.refusals += before == "refusal"
+    failures.refusals += before == "refusal"
     if before == "open post":
         context.calls[5] = Mock(**{"request.call.is_irreversible": True})
-    trouble.failed_logins += 1
+    failures.failed_logins += 1
     assert tries.finish(this, TryEnding.AGAIN, [])["again"] == (before == "nothing")

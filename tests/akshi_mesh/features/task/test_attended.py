@@ -101,7 +101,8 @@ async def send_attended(caller, node):
 
     trust = SimpleNamespace(is_own_device=ALICE.public_key.__eq__, is_trusted=lambda _key: True)
     trust.may_dial = trust.is_trusted
-    others = SERVICES | {"agents": (), "clock": lambda: None, "commit": commit, "trust": trust}
+    now = SimpleNamespace(wall_ms=0)
+    others = SERVICES | {"agents": (), "clock": lambda: now, "commit": commit, "trust": trust}
     database = Database.open(MEMORY, schemas=())
     service = TaskService(database, UNUSED, UNUSED, UNUSED, UNUSED, did=ME, **others)
     service._look_up = lambda _target: trio.lowlevel.checkpoint()

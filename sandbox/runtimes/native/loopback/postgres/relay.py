@@ -53,7 +53,7 @@ from sandbox.runtimes.native.loopback.postgres.urls import name_at
 from sandbox.runtimes.native.loopback.tasks import ProgramTask, TaskTable
 from sandbox.runtimes.postgres_port import (
     AgentPostgresPort,
-    ConnectionTrouble,
+    ConnectionFailures,
     DatabaseLogin,
     DatabaseTraffic,
     TaskPostgresPort,
@@ -135,14 +135,14 @@ class PostgresRelay:
         self._port: AgentPostgresPort | None = None  # known from the first task
         self._connections: set[_DriverConnection] = set()
         self._share = BulkShare()
-        self._trouble = ConnectionTrouble()
+        self._failures = ConnectionFailures()
 
     def recheck(self) -> None:
         """Close the connections that the process's tasks or label no longer allow."""
         for task in self.table.tasks.values():
             if task.assignment.postgres is not None:
                 self._port = task.assignment.postgres.agent
-                task.assignment.postgres.trouble = self._trouble
+                task.assignment.postgres.failures = self._failures
         if self._port is None:
             return
         for name in self.names:
@@ -198,9 +198,9 @@ class PostgresRelay:
             assert isinstance(failure, DatabaseFailure)
             connection.refuse(str(failure), failure.sqlstate)
             if isinstance(failure, StartupRefused | RoleTooPowerful):
-                self._trouble.refusals += 1
+                self._failures.refusals += 1
             else:
-                self._trouble.failed_logins += 1
+                self._failures.failed_logins += 1
         except* PortRefused as refusals:
             refused = first_of(refusals)
             assert isinstance(refused, PortRefused)
@@ -212,9 +212,9 @@ class PostgresRelay:
         if connection.pipe and (fault or connection.pipe.has_server_closed):
             self._note_fault(fault.why if fault else SERVER_CLOSED)
         if fault and fault.code not in (FaultCode.UNAVAILABLE, FaultCode.RATE_LIMITED):
-            self._trouble.refusals += 1
+            self._failures.refusals += 1
         elif fault or (connection.pipe and connection.pipe.has_server_closed):
-            self._trouble.lost = min(self._trouble.lost + 1, _LOST_MAX)
+            self._failures.lost = min(self._failures.lost + 1, _LOST_MAX)
 
     async def _cancel(self, key: CancelKey) -> None:
         """Pass on a cancel request, if it is for one of this process's connections."""
