@@ -189,8 +189,8 @@ def sdk_blocks() -> Iterator[str]:
     paths += RECORD_MODULES
     yield from module_blocks("akshi.", paths)
     yield "## akshi_testing"
-    names = ("ask", "request", "host", "Failed", "Host", "Refusal")
-    modules = ("__init__", "_host", "_abi")
+    names = ("ask", "request", "host", "Failed", "Host", "HttpRequest", "Refusal")
+    modules = ("__init__", "_host", "_abi", "_servers")
     paths = [f"sandbox/sdk/python/akshi_testing/{module}.py" for module in modules]
     yield from module_blocks("akshi_testing.", paths, names)
 

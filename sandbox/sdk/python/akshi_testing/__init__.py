@@ -48,8 +48,21 @@ from akshi_testing._events import Events
 from akshi_testing._files import file_parts
 from akshi_testing._host import Approves, Host
 from akshi_testing._loading import import_sdk, imported, native_libraries, note_tier_2
+from akshi_testing._servers import HttpRequest, Servers, fetch
 
-__all__ = ["SILENT", "Err", "Failed", "Host", "Refusal", "ask", "host", "install", "request", "use"]
+__all__ = [
+    "SILENT",
+    "Err",
+    "Failed",
+    "Host",
+    "HttpRequest",
+    "Refusal",
+    "ask",
+    "host",
+    "install",
+    "request",
+    "use",
+]
 
 _HOST = Host()
 _is_in_test = False
@@ -61,6 +74,7 @@ def host(
     database: bool = False,
     journal: bool = False,
     agents: Agents | None = None,
+    servers: Servers | None = None,
     cancels_at: int | str | None = None,
     approves: Approves | None = None,
     events: Events = (),
@@ -78,6 +92,10 @@ def host(
     `agents` answers `akshi.a2a.request`. It maps each target to a function that takes and returns
     JSON values, or raises `akshi.BadInput`, `akshi.Rejected` or `akshi.GiveUp`. With
     `akshi_testing.SILENT` as the function or as its result, the request times out.
+
+    `servers` answers `akshi.http.fetch`. It maps the start of a URL to a function that takes an
+    `HttpRequest`. The function returns text, bytes, a JSON value or `(status, body)`, or raises
+    `ConnectionRefusedError`. With `SILENT`, the request times out.
 
     `cancels_at` cancels each task when it reports that text as its progress, or just before the
     call with that number, from 1. Requests, prompts, charges, waits and whole steps count. The
@@ -98,6 +116,9 @@ def host(
     _HOST.handlers = handlers or {}
     if agents is not None:
         _HOST.handlers = {**MockAgents(agents, _HOST._elapse).handlers(), **_HOST.handlers}
+    if servers is not None:
+        served = {"http-fetch.fetch": partial(fetch, servers, _HOST._elapse)}
+        _HOST.handlers = {**served, **_HOST.handlers}
     _HOST._approves = approves
     _HOST._events.use(events)
     _HOST._clock = Clock()
