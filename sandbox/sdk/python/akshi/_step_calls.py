@@ -122,6 +122,7 @@ class TryCalls:
             refusal = getattr(fault.__cause__, "value", fault)
             self.unknown[id(refusal)] = refusal
             self._has_lost_answer |= kind in (_Kind.POST, _Kind.OTHER)
+            self.has_changed |= kind is _Kind.POST
 
 
 def _kind_of(function: object, arguments: tuple[Any, ...]) -> _Kind:

@@ -66,7 +66,7 @@ class Failed(Exception):
     Attributes:
         code: "invalid-input" if the agent refused its input, "rejected" if it raised `Rejected`,
             "nondeterministic" if it ran differently after a decision, "cancelled" after a cleanup,
-            "unknown" if the cleanup was cut off, and otherwise "guest-error".
+            "unknown" if the cleanup or a step was cut off, and otherwise "guest-error".
     """
 
     code = "guest-error"

@@ -10,7 +10,7 @@ from collections import Counter
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-from akshi_testing._abi import Failed, Refusal
+from akshi_testing._abi import Err, Failed, Refusal
 from akshi_testing._loading import import_sdk
 from akshi_testing._replay import STEP
 
@@ -82,12 +82,17 @@ class MockCancellation:
         self._permits[call] += 1
         return "cleanup"
 
-    def raise_if_cancelled(self, *, has_failed: bool) -> None:
-        """Raise Failed if the run has ended as cancelled. A failed cleanup keeps its own error."""
-        if not self._has_raised or (has_failed and self._has_acted):
+    def raise_if_cancelled(self, failure: BaseException | None = None) -> None:
+        """Raise Failed if the run has ended as cancelled. A cleanup's bug keeps its exception."""
+        if not self._has_raised:
             return
-        failed = Failed("the task's cleanup was cut off" if self._is_cut_off else "cancelled")
-        failed.code = "unknown" if self._is_cut_off else "cancelled"
+        doubt = "the task's cleanup was cut off" if self._is_cut_off else None
+        if failure is not None and self._has_acted:
+            if not isinstance(failure, Err):
+                return
+            doubt = failure.value
+        failed = Failed(doubt or "cancelled")
+        failed.code = "unknown" if doubt else "cancelled"
         raise failed
 
 

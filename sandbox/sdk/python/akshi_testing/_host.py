@@ -323,7 +323,7 @@ class Host:
         def raise_if_unfinished() -> None:
             if log.has_waited or log.skipped():
                 raise Parked
-            cancellation.raise_if_cancelled(has_failed=False)
+            cancellation.raise_if_cancelled()
 
         try:
             while True:
@@ -337,7 +337,7 @@ class Host:
                     if not log.has_waited:
                         if call := log.skipped():
                             raise _nondeterministic(call) from failure
-                        cancellation.raise_if_cancelled(has_failed=True)
+                        cancellation.raise_if_cancelled(failure)
                         raise
                 del (self._blobs or [])[blob_count:]
                 rolled_back = set(map(id, self._rolled_back))
