@@ -142,7 +142,7 @@ def check_examples(home, environment):
     home.type(TOOLS / "uv", "pip", "install", "--python", python, *tools)
     # With an empty cache, each node would spend most of the test compiling the Python runtime.
     cache = f"XDG_CACHE_HOME={shared_cache(os.environ).parent}"
-    examples = ("field_stations", "two_companies")
+    examples = ("claims", "field_stations", "two_companies")
     for example in examples:
         shutil.copytree(ROOT / "examples" / example, home.path / example)
         home.type("env", cache, environment / "bin/pytest", folder=example)
