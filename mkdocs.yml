@@ -80,8 +80,8 @@ nav:
           - Any Python library: docs/howto/libraries.md
           - Capabilities: docs/howto/capabilities.md
           - PostgreSQL and S3: docs/howto/databases.md
+          - Write a workflow: docs/howto/workflows.md
           - Orders from another firm: docs/howto/orders.md
-          - Long-running tasks: docs/howto/waiting.md
           - Schedules: docs/howto/schedule.md
           - Other languages: docs/howto/other-languages.md
           - Native agents: docs/howto/native-agents.md
@@ -138,6 +138,7 @@ nav:
           - Python libraries: docs/reference/libraries.md
           - Steps: docs/reference/steps.md
           - Task status: docs/reference/task-status.md
+          - Timeouts: docs/reference/timeouts.md
           - Native agents: docs/reference/native-agents.md
           - Coding agents: docs/reference/coding-agents.md
           - Documents: docs/reference/documents.md
