@@ -375,7 +375,10 @@ class TaskContext:
 
     def extend_deadline(self) -> None:
         """Reset the guest's time limit, but not past the task's expiry."""
-        if not self._is_limit_last:
+        # After the machine has slept, the expiry may be long past. A limit that ended there would
+        # kill the guest before the task engine has begun its cleanup.
+        is_awaiting_cleanup = self.cleanup.may_have_acted and self.left_s() <= 0
+        if not (self._is_limit_last or is_awaiting_cleanup):
             self._set_limit(self.agent.wall_clock_s)
 
     def set_last_limit(self, limit_s: float) -> None:

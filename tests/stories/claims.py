@@ -132,6 +132,7 @@ class Firms:
     """Both shops quote the same price, so `shopa` wins by its name."""
 
     folder: Path
+    tier: int
     bank: Bank
     broker: Firm
     insurer: Firm
@@ -246,4 +247,4 @@ def running_firms(*, tier=1, partners=sys.executable):
         for firm in (insurer, broker, shopa, shopb):
             stack.callback(firm.stop)
             firm.start()
-        yield Firms(folder, bank, broker, insurer, shopa, shopb)
+        yield Firms(folder, tier, bank, broker, insurer, shopa, shopb)

@@ -146,9 +146,11 @@ def test_claim_is_undone_or_paid_if_it_ends_before_any_of_its_calls(firms, endin
         print(number, before, later, results[-1])
         # `request_all` cannot return the result of the only shop that it has asked.
         assert (results[-1] == "unknown") == (before == ["quote"]), (number, before)
-        assert later in ([], ["unbook"]), (number, before)
+        # In tier 2, a step that has begun may still finish. Here, that ends the claim.
+        is_in_step = firms.tier == 2 and results[-1] == "paid"
+        assert later in ([], ["pay"] if is_in_step else ["unbook"]), (number, before)
     assert result_of(firms, job) == "paid"
-    assert len(results) >= 10
+    assert results.count("undone") >= 10
 
 
 @ENDINGS
