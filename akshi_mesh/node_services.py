@@ -20,7 +20,7 @@ from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.context.node_context import NodeContext, Run
 from akshi_mesh.feature import FEATURES, HAS_ASSISTANT, defines, each, is_absent, load
 from akshi_mesh.features.agents.labels import port as labels
-from akshi_mesh.features.agents.running import events, on_cancel
+from akshi_mesh.features.agents.running import events, on_cancel, removed
 from akshi_mesh.features.agents.running.host import AgentHost
 from akshi_mesh.features.approvals import service as approvals
 from akshi_mesh.features.audit import service as audit
@@ -268,6 +268,7 @@ class NodeServices(NodeContext):
         )
         self.ports = self._agent_host.ports
         on_cancel.attach(self)
+        removed.attach(self)
         events.attach(self)
         self._agent_host.attempts.labels = labels.attach(self, self._policy.mesh_journals)
         self._services["agents"] = self._agent_host.service

@@ -110,6 +110,11 @@ class Cleanups:
         if self.is_needed(task) or self.has_begun(task):
             self._mark(task.id, _UNFINISHED)
 
+    def lose_code(self, task: ReceivedTask) -> None:
+        """Like `skip`, for a task of a removed agent. One that was cancelled has its mark."""
+        if not task.cancel and self._store.running.has_acted(task.id):
+            self._mark(task.id, _UNFINISHED)
+
     def park_for_subtasks(self, task: ReceivedTask) -> bool:
         """Park a settling task until its next subtask ends. Return False if none is left."""
         awaited = self.awaited(task.id)[:1]

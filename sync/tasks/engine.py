@@ -230,9 +230,9 @@ class TaskEngine:
             case AgentStopped(agent):
                 self.receiver.agent_stopped(agent)
                 return []
-            case AgentRemoved(agent, why):
+            case AgentRemoved(agent):
                 self._store.events.delete_of_agent(agent)
-                return self.receiver.agent_removed(agent, why, now)
+                return self.receiver.agent_removed(event, now)
             case TrustLost(peer, is_final):
                 self._sweep_at = min(self._sweep_at, now.mono_s + _FREE_PAUSE_S)
                 self.on_trust_lost()

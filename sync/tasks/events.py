@@ -170,10 +170,14 @@ class AgentStopped:
 
 @dataclass(frozen=True, slots=True)
 class AgentRemoved:
-    """The agent was removed, so its waiting tasks fail with the reason `why`."""
+    """The agent was removed, so its waiting tasks fail with the reason `why`.
+
+    `had_cleanups` stands in for `Cleanups.can_clean_up` if the node no longer knows the agent.
+    """
 
     agent: str
     why: str
+    had_cleanups: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ from sync.tasks.dialogue import (
 )
 from sync.tasks.events import (
     SHARE_OF_AGENTS,
+    AgentRemoved,
     CancelAttempt,
     Changed,
     DropStaged,
@@ -353,12 +354,16 @@ class TaskReceiver:
     def agent_stopped(self, agent: str) -> None:
         self._ready_agents.discard(agent)
 
-    def agent_removed(self, agent: str, why: str, now: Moment) -> list[Effect]:
+    def agent_removed(self, event: AgentRemoved, now: Moment) -> list[Effect]:
         """Fail a removed agent's tasks that are not running. The sandbox stops the running ones."""
+        agent = event.agent
         self.agent_stopped(agent)
-        self._removed[agent] = outcome = Failed("agent-stopped", why)
+        self._removed[agent] = outcome = Failed("agent-stopped", event.why)
+        had_cleanups = event.had_cleanups or self.cleanups.can_clean_up(agent)
         effects: list[Effect] = []
         for task in self._listed(self._store.received.unfinished_for(agent)):
+            if had_cleanups:
+                self.cleanups.lose_code(task)
             if task.finished_ms is None and task.id not in self._running:
                 effects += self._finish_idle(task, outcome, now)
         return effects

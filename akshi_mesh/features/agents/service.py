@@ -665,8 +665,8 @@ class AgentService(StoppedAgents):
 
     def _end(self, name: str, why: str) -> None:
         self.supervisor.remove(name, why)
+        self.on_removed(name, why)  # first, because its settings tell if its tasks had cleanups
         self.specs.pop(name, None)  # missing if it could not start
-        self.on_removed(name, why)
 
     def forget(self, name: str) -> Done:
         """Remove a temporary agent from `agents dev`, or the draft of a configured agent."""

@@ -253,6 +253,17 @@ def test_removal_of_the_agent_ends_a_cleanup_as_unknown():
     assert order.outcome == (TaskState.FAILED, "agent-stopped", True)
 
 
+@pytest.mark.parametrize("has_acted", [True, False])
+@pytest.mark.parametrize(("cleaning", "had_cleanups"), [(["echo"], False), ([], True), ([], False)])
+def test_removal_of_the_agent_skips_a_cleanup(has_acted, cleaning, had_cleanups):
+    order = Order(has_acted=has_acted, cleaning=cleaning)
+    order.park()
+    order.bob.handle(AgentRemoved("echo", "gone", had_cleanups))
+    order.run()
+    is_unknown = has_acted and (had_cleanups or bool(cleaning))
+    assert order.outcome == (TaskState.FAILED, "agent-stopped", is_unknown)
+
+
 def test_task_of_a_built_in_agent_waits_for_no_cleanup_of_its_subtask():
     order = Order(cleaning=["local"])
     ready(order.bob, "local")

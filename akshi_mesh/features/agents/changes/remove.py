@@ -59,6 +59,8 @@ def remove(
         commit(edit)
         node.reload()
         node.forget(name)
+        if not node.is_running:
+            node.on_loop(node.records.note_removed, name, had_cleanups=spec.is_own_python)
         node.on_loop(node.records.forget_events, name)
     if deployer:  # otherwise a deployer could fill the disk by cycling through agent names
         node.on_loop(node.records.forget_previous, name)

@@ -7,6 +7,9 @@
     change     the version change in progress
     stopped    present while the owner has stopped the agent; a removal deletes it
 
+One row of the kind `removed` names the agents whose tasks the next start must end. It belongs to
+no agent, so that neither a purge nor a new agent of the same name deletes it.
+
 The memory feature keeps more kinds in the same table; see its `hidden_facts.py` and `copies.py`.
 The kinds `upgrade`, `upgraded` and `unlabeled` belong to `akshi_mesh/upgrade/`.
 
@@ -40,7 +43,7 @@ CREATE TABLE IF NOT EXISTS agent_records (
     PRIMARY KEY (agent, kind)
 ) STRICT, WITHOUT ROWID
 """
-Kind = Literal["denied", "rules", "deployer", "previous", "change", "stopped", "purged"]
+Kind = Literal["denied", "rules", "deployer", "previous", "change", "stopped", "purged", "removed"]
 _OF_PACKAGES: Final[tuple[Kind, ...]] = ("denied", "rules", "deployer", "previous")
 
 
@@ -133,6 +136,23 @@ class AgentRecords:
         """Delete a removed agent's events, which a new agent with its name must not receive."""
         with self._database.transaction(fsync=True):
             EarlyEvents(self._database).delete_of_agent(agent)
+
+    def note_removed(self, agent: str, *, had_cleanups: bool) -> None:
+        """Record that the next start must end the unfinished tasks that `agent` has now."""
+        sql = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL AND agent = ? LIMIT 1"
+        has_started = self._database.has_table("tasks_received")  # the first start creates it
+        if has_started and self._database.value(sql, (agent,)):
+            self._write("", "removed", {agent: had_cleanups} | self.removed())
+
+    def removed(self) -> dict[str, bool]:
+        """Return each agent of `note_removed`, and whether its tasks could clean up."""
+        try:
+            return dict(self._read("", "removed") or {})
+        except RecordUnreadable:  # no command could repair it, and the node must still start
+            return {}
+
+    def forget_removed(self) -> None:
+        self._database.execute("DELETE FROM agent_records WHERE agent = '' AND kind = 'removed'")
 
     def has(self, agent: str) -> bool:
         """Return whether the database has a package or deployment record for `agent`."""
@@ -270,6 +290,8 @@ def is_valid_record(kind: Kind, value: object) -> bool:
             return all(isinstance(right, str) and is_deniable_permission(right) for right in rights)
         case "rules", dict(rules):
             return rules.keys() <= {"approval", "labels"}
+        case "removed", dict(agents):
+            return all(isinstance(had_cleanups, bool) for had_cleanups in agents.values())
         case ("deployer", [str(), str()]) | ("purged", str()):
             return True
         case "previous", {
