@@ -6,6 +6,9 @@ import json
 import random
 import re
 import sys
+import threading
+import time
+from collections import UserDict
 from datetime import date
 from pathlib import Path
 
@@ -368,3 +371,29 @@ def test_decision_fails_a_task_in_the_mock_host(approves, varies, code):
     with pytest.raises(akshi_testing.Failed) as failed:
         akshi_testing.ask(akshi.agent(answer))
     assert failed.value.code == code
+
+
+@pytest.mark.usefixtures("guest")
+def test_denial_waits_for_a_slow_sibling_to_repeat_its_decision():
+    import akshi
+    import akshi_testing
+
+    class Slow(UserDict):
+        def __iter__(self):
+            until_s = time.monotonic() + 0.03
+            while time.monotonic() < until_s:
+                pass
+            return super().__iter__()
+
+    runs = []
+
+    async def answer(_task):
+        runs.append(None)
+        data = {} if len(runs) == 1 else Slow()
+        await asyncio.gather(akshi.approval_async("a"), akshi.approval_async("b", data=data))
+
+    both_asked = threading.Barrier(2)
+    akshi_testing.host(approves=lambda *_: both_asked.wait(10) is None)
+    with pytest.raises(akshi_testing.Failed) as failed:
+        akshi_testing.ask(akshi.agent(answer))
+    assert failed.value.code == "rejected"

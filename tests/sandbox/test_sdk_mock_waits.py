@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import time
 
 import pytest
 
@@ -150,3 +151,20 @@ def test_text_of_an_attachment_is_read(akshi, testing, tmp_path, padding):
     text = testing.ask(akshi.agent(answer), files=[tmp_path / "claim.pdf", tmp_path / "note.txt"])
     assert "Claim 17" in text
     assert text.endswith("Dented door")
+
+
+def test_clock_waits_for_a_thread_that_is_slow_to_begin_its_sleep(akshi, testing):
+    class Slow(int):
+        def __mul__(self, factor):
+            until_s = time.monotonic() + 0.15
+            while time.monotonic() < until_s:
+                pass
+            return int(self) * factor
+
+    async def answer(_task):
+        short = asyncio.ensure_future(akshi.sleep_async(Slow(DAY)))
+        await akshi.sleep_async(2 * DAY)
+        return str(short.done())
+
+    testing.host()
+    assert testing.ask(akshi.agent(answer)) == "True"

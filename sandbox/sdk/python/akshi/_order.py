@@ -84,6 +84,7 @@ class Order:
         self._counts: Counter[str] = Counter()
         self._open: dict[str, OrderedTurn] = {}
         self._queue: dict[OrderedTurn, None] = {}  # the new results, oldest first
+        self._starting: dict[OrderedTurn, int | None] = {}  # with each call's thread, if it has one
         self._unsaved: list[str] = []
         self._last_thread = threading.get_ident()  # that has had a turn
         self._blocking_places: set[object] = set()  # where threads wait, though they look busy
@@ -107,8 +108,23 @@ class Order:
                 self._save(lasts=False)
             self._open[turn.key] = turn
 
+    def note_start(self, turn: OrderedTurn, thread: int | None) -> None:
+        """Note that a coroutine's lasting call is on its way to the node, in `thread` or to one."""
+        with self._lock:
+            self._starting[turn] = thread
+
+    def is_settling(self) -> bool:
+        """Return whether a result may be waiting for another call to reach the node."""
+        with self._lock:
+            return bool(self._starting) and any(turn.is_waiting for turn in self._open.values())
+
+    def note_answer(self, turn: OrderedTurn) -> None:
+        with self._lock:
+            self._starting.pop(turn, None)
+
     def leave(self, turn: OrderedTurn) -> None:
         with self._lock:
+            self._starting.pop(turn, None)
             self._open.pop(turn.key, None)
             self._queue.pop(turn, None)
             following = self._open.get(self._keys.get(self._next, ""))
@@ -175,6 +191,12 @@ class Order:
         if turn.loop is not None and turn.rounds < _ROUNDS_MAX and has_callbacks(turn.loop):
             turn.rounds += 1
             return 0
+        # A result may end the task. A replay would then fail, if it had yet to repeat such a call.
+        is_starting = any(thread is None or busy_at(thread) for thread in self._starting.values())
+        if is_starting and turn.polls < _POLLS_MAX:
+            turn.polls += 1
+            return _POLL_S
+        self._starting.clear()
         threads = {self._last_thread, threading.main_thread().ident or 0} - {turn.thread}
         if turn.record is not None and turn.record.timeouts:  # any thread may be about to wait
             threads |= own_threads() - {turn.thread}
@@ -318,10 +340,12 @@ class OrderedTurn(Turn):
             await self._sleep(pause)
 
     async def awaited[ResultT](self, call: Callable[[], ResultT]) -> ResultT:
-        awaited = runtime.awaited(partial(_with_turn, call))
         if not (self._must_return or self._abandon):  # a step must know whether it has begun
-            return await awaited
-        running = asyncio.ensure_future(awaited)
+            if self.lasts:
+                self._order.note_start(self, None)
+                call = partial(self._watched, call)
+            return await runtime.awaited(partial(_with_turn, call))
+        running = asyncio.ensure_future(runtime.awaited(partial(_with_turn, call)))
         while not running.done():
             try:
                 await asyncio.wait([running])
@@ -331,6 +355,13 @@ class OrderedTurn(Turn):
         if self.is_cancelled and not self._must_return:
             raise asyncio.CancelledError
         return result
+
+    def _watched[ResultT](self, call: Callable[[], ResultT]) -> ResultT:
+        self._order.note_start(self, threading.get_ident())
+        try:
+            return call()
+        finally:
+            self._order.note_answer(self)
 
     def uninterrupted(self, call: Callable[[], None]) -> None:
         """Make host calls, which the thread of a cancelled coroutine can no longer make itself."""

@@ -15,6 +15,7 @@ class Clock:
     """
 
     def __init__(self) -> None:
+        self.waiting_threads: set[int] = set()
         self._skipped_ms = 0
         self._lock = threading.Lock()
         self._open: list[int] = []  # the deadlines of the current waits
@@ -33,6 +34,7 @@ class Clock:
             earlier = self._interrupted.get(key)
             deadline_ms = earlier.pop(0) if earlier else self.now_ms() + length_ms
             self._open.append(deadline_ms)
+            self.waiting_threads.add(threading.get_ident())
         try:
             while not self._skips_to(deadline_ms, is_at_rest):
                 time.sleep(_POLL_S)
@@ -42,6 +44,7 @@ class Clock:
         finally:
             with self._lock:
                 self._open.remove(deadline_ms)
+                self.waiting_threads.remove(threading.get_ident())
 
     def _skips_to(self, deadline_ms: int, is_at_rest: Callable[[], bool]) -> bool:
         with self._lock:

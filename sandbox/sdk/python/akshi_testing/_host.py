@@ -47,7 +47,7 @@ _FORGET_TRIES = _TASK + "forget-tries"
 _STEPS = tuple(_TASK + path for path in ("begin-step", "end-step", "save-order", "read-order"))
 _LONG_WAIT_MS = 5_000  # a node does not park a task for a shorter sleep
 _REST_S = 0.05  # without a call, after which a task's threads are taken to be waiting
-_BUSY_S = 1.0  # or this long, if the task's own thread seems to be running
+_BUSY_S = 1.0  # or this long, if one of the task's threads seems to be running
 
 
 class Host:
@@ -224,7 +224,7 @@ class Host:
             quiet_s = time.monotonic() - log.active_s
             if is_blocking:
                 return quiet_s > _REST_S
-            is_busy = self._steps.is_busy(self._task_thread) and quiet_s < _BUSY_S
+            is_busy = quiet_s < _BUSY_S and self._steps.is_busy(self._clock.waiting_threads)
             return quiet_s > _REST_S and not is_busy and (is_in_step or not self._steps.open)
 
         self._clock.wait(key, length_ms, is_at_rest)

@@ -208,9 +208,13 @@ class StepLog:
                 stack.enter_context(importlib.import_module("akshi._activity").count_timeouts())
             yield
 
-    def is_busy(self, thread: int) -> bool:
-        """Return whether the agent's `thread` is known to be running, and not waiting."""
-        return self.is_here and bool(importlib.import_module("akshi._activity").busy_at(thread))
+    def is_busy(self, waiting: set[int]) -> bool:
+        """Return whether a thread of the agent, other than those `waiting`, is known to run."""
+        if not self.is_here:
+            return False
+        activity = importlib.import_module("akshi._activity")
+        order: Any = self._task_state["order"]
+        return order.is_settling() or any(map(activity.busy_at, activity.own_threads() - waiting))
 
     @contextmanager
     def _as_step(self, number: int, state: object) -> Iterator[None]:
