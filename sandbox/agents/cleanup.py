@@ -27,7 +27,7 @@ import trio
 
 from sandbox.capabilities.a2a import RelayQuestion, SendTask, WaitForTasks
 from sandbox.capabilities.base import LONG_WAIT_MS, Effect
-from sandbox.capabilities.cleanup import Place
+from sandbox.capabilities.cleanup import CallPlace
 from sandbox.capabilities.conversation import AskSender
 from sandbox.capabilities.durable_steps import BeginStep
 from sandbox.capabilities.events import AwaitEvent, Notify, TakeEvent
@@ -64,7 +64,7 @@ class Leeway(Enum):
     FULL = auto()
 
 
-class Verdict(StrEnum):
+class CleanupVerdict(StrEnum):
     """The answer of `task.clean-up`. The first three let the call be repeated."""
 
     CLEANUP = "cleanup"
@@ -264,26 +264,26 @@ class Cleanup:
         found = self._refused.get(refused)
         if found is None:
             raise ActFailed(FaultCode.INVALID, f"call {refused} was not refused for a cancellation")
-        if place == Place.OTHER or found.is_lost:
-            return Verdict.RAISE
-        if place == Place.RESULT:
-            return Verdict.RESULT if found.is_for_subtasks else Verdict.RAISE
+        if place == CallPlace.OTHER or found.is_lost:
+            return CleanupVerdict.RAISE
+        if place == CallPlace.RESULT:
+            return CleanupVerdict.RESULT if found.is_for_subtasks else CleanupVerdict.RAISE
         if self._calls >= CALLS_MAX:
-            return Verdict.CUT_OFF
-        if place == Place.STEP:
-            return Verdict.STEP if self._may_finish else Verdict.RAISE
+            return CleanupVerdict.CUT_OFF
+        if place == CallPlace.STEP:
+            return CleanupVerdict.STEP if self._may_finish else CleanupVerdict.RAISE
         if found.is_long_wait and not self._has_raised:
-            return Verdict.CUT_OFF if place == Place.FINALLY else Verdict.RAISE
-        return Verdict.NO_QUESTION if found.asks_sender else Verdict.CLEANUP
+            return CleanupVerdict.CUT_OFF if place == CallPlace.FINALLY else CleanupVerdict.RAISE
+        return CleanupVerdict.NO_QUESTION if found.asks_sender else CleanupVerdict.CLEANUP
 
     def apply(self, refused: int, verdict: str) -> None:
         found = self._refused.pop(refused, None)
-        if verdict in (Verdict.RAISE, Verdict.CUT_OFF):
+        if verdict in (CleanupVerdict.RAISE, CleanupVerdict.CUT_OFF):
             self._has_raised = True
-            self._is_cut_off |= verdict == Verdict.CUT_OFF
-        elif found is not None and verdict != Verdict.NO_QUESTION:
-            self._calls += verdict != Verdict.RESULT
-            leeway = Leeway.FINISH if verdict == Verdict.STEP else Leeway.FULL
+            self._is_cut_off |= verdict == CleanupVerdict.CUT_OFF
+        elif found is not None and verdict != CleanupVerdict.NO_QUESTION:
+            self._calls += verdict != CleanupVerdict.RESULT
+            leeway = Leeway.FINISH if verdict == CleanupVerdict.STEP else Leeway.FULL
             self._permits[found.key].append(leeway)
 
     # --- for SQL, which bypasses the gate ---------------------------------------------------------

@@ -15,7 +15,7 @@ from sandbox.errors import MalformedInput
 URL: Final = b"http://task.akshi.internal/clean-up"
 
 
-class Place(StrEnum):
+class CallPlace(StrEnum):
     """Where the agent's code made a refused call. The node cannot check this."""
 
     FINALLY = "finally"  # or `__exit__`
@@ -25,12 +25,12 @@ class Place(StrEnum):
     OTHER = "other"
 
 
-_BODY: Final = re.compile(rf"([0-9]{{1,9}}) ({'|'.join(Place)})")
+_BODY: Final = re.compile(rf"([0-9]{{1,9}}) ({'|'.join(CallPlace)})")
 
 
 @dataclass(frozen=True, slots=True)
 class CleanUp(CallWithoutTarget):
-    """Ask whether a refused call may be repeated. The body is its number and its `Place`."""
+    """Ask whether a refused call may be repeated. The body is its number and its `CallPlace`."""
 
     name = "task.clean-up"
     capability = None
@@ -39,14 +39,14 @@ class CleanUp(CallWithoutTarget):
     is_synchronous = True
 
     refused: int
-    place: Place
+    place: CallPlace
 
     @classmethod
     def read(cls, request: object) -> Self:
         found = _BODY.fullmatch(read_fetch(request).body.decode(errors="replace"))
         if found is None:
             raise MalformedInput("expected the number of a refused call, and its place")
-        return cls(int(found[1]), Place(found[2]))
+        return cls(int(found[1]), CallPlace(found[2]))
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - override
         return str(context.cleanup.decide(self.refused, self.place))

@@ -58,7 +58,7 @@ from sync.tasks.events import (
     TrustLost,
 )
 from sync.tasks.label_bits import LabelBits
-from sync.tasks.lifetime import Lifetimes
+from sync.tasks.lifetime import TaskLifetimes
 from sync.tasks.messages import CLOCK_AHEAD, Disposition, ReceiptBody
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.pools import OrderQueue
@@ -120,7 +120,7 @@ class TaskEngine:
         self._outbox = outbox = Outbox(store, author, limits, random, observer or TaskObserver())
         self.mail = outbox.mail
         self.seal_receipt = outbox.seal_receipt
-        self.lifetimes = lifetimes = Lifetimes(store)
+        self.lifetimes = lifetimes = TaskLifetimes(store)
         # Called inside the transaction of a `TrustLost` event. It must not write.
         self.on_trust_lost: Hook[[], None] = Hook(lambda: None)
         self._sender = TaskSender(store, author, outbox, clock, limits, lifetimes=lifetimes)

@@ -87,7 +87,7 @@ def has_mark(envelope: Envelope) -> bool:
     return bool(split_mark(message)[1])
 
 
-class Lifetimes:
+class TaskLifetimes:
     """Decides which sent and received tasks outlive their signed expiry, and extends their rows.
 
     Attributes:

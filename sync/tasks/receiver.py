@@ -40,7 +40,7 @@ from sync.tasks.events import (
     TaskRefusal,
 )
 from sync.tasks.label_bits import LabelBits, bits_in, with_bits
-from sync.tasks.lifetime import ARRIVED_LATE, Lifetimes, lock_limit_ms, without_mark
+from sync.tasks.lifetime import ARRIVED_LATE, TaskLifetimes, lock_limit_ms, without_mark
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
     CANCEL_BODY,
@@ -98,7 +98,7 @@ class TaskReceiver:
         *,
         me: bytes,
         mac: Callable[[bytes], bytes],
-        lifetimes: Lifetimes,
+        lifetimes: TaskLifetimes,
         cancel_made_by: Callable[[bytes, Moment], list[Effect]],
     ) -> None:
         # Hooks for pools. `why_not_free` returns why an agent declines a peer's reassignable task,

@@ -21,7 +21,7 @@ from sync.tasks.conversations import sent_conversation
 from sync.tasks.delegated import is_for_owner
 from sync.tasks.events import SHARE_OF_AGENTS, Changed, Effect, TaskLimits
 from sync.tasks.label_bits import LabelBits
-from sync.tasks.lifetime import ARRIVED_LATE, LOST, Lifetimes, has_arrived, with_mark
+from sync.tasks.lifetime import ARRIVED_LATE, LOST, TaskLifetimes, has_arrived, with_mark
 from sync.tasks.mail import ABANDONED, ACCEPTED_EARLIER, MAY_BE_DONE
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
@@ -164,7 +164,7 @@ class TaskSender:
         clock: TaskClock,
         limits: TaskLimits,
         *,
-        lifetimes: Lifetimes,
+        lifetimes: TaskLifetimes,
     ) -> None:
         self._store = store
         self._author = author

@@ -4,9 +4,9 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
-from akshi_mesh.storage.catalog import CATALOG, Authority, Owner
+from akshi_mesh.storage.catalog import CATALOG, AccessRole, Owner
 from akshi_mesh.storage.leftovers import LOGS, leftovers
-from akshi_mesh.storage.stored_files import IN_HOME, OUTSIDE, Stored
+from akshi_mesh.storage.stored_files import IN_HOME, OUTSIDE, ListedPath
 from tests.reference.cli import ROOT
 
 PAGE = ROOT / "docs/reference/storage.md"
@@ -26,7 +26,7 @@ def _table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "".join(f"| {' | '.join(cells)} |\n" for cells in lines)
 
 
-def _access(authority: Authority) -> str:
+def _access(authority: AccessRole) -> str:
     return ", ".join(str(flag.name).lower() for flag in authority)
 
 
@@ -41,7 +41,7 @@ def _leftovers() -> str:
     return _table(("After", "What stays", "Why"), rows)
 
 
-def _files(files: Mapping[str, Stored]) -> str:
+def _files(files: Mapping[str, ListedPath]) -> str:
     rows = [
         (f"`{path}`", stored.holds, stored.ends, _access(stored.authority))
         for path, stored in files.items()

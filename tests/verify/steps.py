@@ -20,12 +20,12 @@ from identity.envelope import Kind
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents import data_guard, task_steps
 from sandbox.agents.agent_tasks import AgentTasks
-from sandbox.agents.cleanup import NOTICE, Cleanup, Verdict
+from sandbox.agents.cleanup import NOTICE, Cleanup, CleanupVerdict
 from sandbox.agents.pausing import Pausing
 from sandbox.agents.postgres_access import TaskPostgres
 from sandbox.agents.task_steps import TaskSteps
 from sandbox.capabilities.cleanup import URL as CLEAN_UP_URL
-from sandbox.capabilities.cleanup import Place
+from sandbox.capabilities.cleanup import CallPlace
 from sandbox.capabilities.durable_steps import BEGIN_URL, END_URL
 from sandbox.errors import REJECTED_CODE, REJECTED_PREFIX, ActFailed, FaultCode, WorkerLost
 from sandbox.formats import json_cbor
@@ -91,7 +91,7 @@ class Process:
                 if refused.why != NOTICE.format(call.number):
                     raise
             verdict = await self.post(CLEAN_UP_URL, f"{call.number} {place}")
-            if await verdict.answer() != Verdict.CLEANUP:
+            if await verdict.answer() != CleanupVerdict.CLEANUP:
                 return call.number, None
 
     async def admit(self, is_sending):
@@ -227,7 +227,7 @@ class SteppingNode(PayingNode):
     # --- the actions ------------------------------------------------------------------------------
 
     async def begin_step(self, name):
-        place = Place.FINALLY if name in self._cleanup_steps else Place.OTHER
+        place = CallPlace.FINALLY if name in self._cleanup_steps else CallPlace.OTHER
         self._numbers[name], answer = await self._guest.begin_step(name, place)
         if answer is None:
             self._step[name] = "refused"
@@ -506,7 +506,7 @@ MODEL = Model(
             "an early rejection counts", data_guard._ended_early, "context.is_cancelled", "True"
         ),
         CodeFault("a replay runs a finished step", TaskSteps._store, '"outcome": outcome,', ""),
-        CodeFault("any step is a cleanup", Cleanup.decide, "place == Place.OTHER", "False"),
+        CodeFault("any step is a cleanup", Cleanup.decide, "place == CallPlace.OTHER", "False"),
         CodeFault("no cleanup is needed", Cleanups.is_needed, "or task.cancel", "or True"),
         CodeFault(
             "a skipped cleanup is no doubt", TaskReceiver.abort, "self.cleanups.skip(task)", "pass"

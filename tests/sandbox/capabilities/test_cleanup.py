@@ -12,7 +12,7 @@ import trio.testing
 from identity.trust import Capability
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.cleanup import CALLS_MAX, FINISH_S, NO_CLEANUP, NOTICE
-from sandbox.capabilities.cleanup import URL, CleanUp, Place
+from sandbox.capabilities.cleanup import URL, CallPlace, CleanUp
 from sandbox.errors import Fault, FaultCode, MalformedInput
 from sandbox.ports import AttemptCancelled, AttemptCompleted, AttemptFailed
 from sandbox.rules.approvals import ApprovalRule
@@ -218,7 +218,7 @@ async def test_task_that_was_never_told_keeps_its_outcome_unless_it_lost_a_subta
 
 def test_any_body_is_read_or_refused():
     chosen = random.Random(1)
-    pieces = ["1", "999999999", " ", "\n", "-", "٣", "\0", *Place]
+    pieces = ["1", "999999999", " ", "\n", "-", "٣", "\0", *CallPlace]
     read = 0
     for _ in range(3_000):
         body = "".join(chosen.choices(pieces, k=chosen.randrange(5)))
