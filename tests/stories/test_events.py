@@ -96,7 +96,7 @@ class Firms:
 
     def why(self, task):
         why = self.insurer.type("why", task.id).out
-        assert not task.info()["final"], task.info()
+        assert not task.info()["final"], why
         return why
 
     def rows(self, sql, *params):

@@ -138,7 +138,7 @@ def test_replay_takes_the_path_of_the_first_run(tiers):
     cases = [code.replace("'a'", f"'a{at}'") for at, (code, _) in enumerate(CASES.values())]
     # The decision shows what the first run saw, so a replay that sees anything else fails.
     seen = out_of(approved(tier, STEPS + "\n".join(cases) + END))
-    assert len(seen) == 12
+    assert len(seen) == 13
     assert ["timed a3", "list price"] in seen
 
 

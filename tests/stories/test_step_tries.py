@@ -24,11 +24,15 @@ tier = {tier}
 labels = false
 capabilities = {{ http_fetch = true, journal = true }}
 endpoints.allowed = ["private http://127.0.0.1:{site}/a", "private http://127.0.0.1:{late}/a"]
-journals = {{ allowed = ["board{tier}"], writable = ["board{tier}"] }}
+journals.allowed = ["board{tier}", "counts{tier}"]
+journals.writable = ["board{tier}", "counts{tier}"]
 approval.http_fetch = false
 
 [[journals]]
 name = "board{tier}"
+
+[[journals]]
+name = "counts{tier}"
 """
 ASKING = """
 [[agents]]
@@ -240,7 +244,7 @@ def test_failed_tries_leave_nothing_behind_when_steps_overlap(tiers, send, way):
     @akshi.repeatable(within=60)
     def pay(name):
         journal.append("{way}", name)
-        akshi.records("boardTIER").update("{way}" + name, {{"count": akshi.Add(1)}})
+        akshi.records("countsTIER").update("{way}" + name, {{"count": akshi.Add(1)}})
         akshi.task.attach({{"text": "receipt " + name}})
         urllib.request.urlopen(SITE + "/a/{way}TIER" + name, data=b"")
     names = ["busy", "fine", "drop"]
@@ -249,7 +253,8 @@ def test_failed_tries_leave_nothing_behind_when_steps_overlap(tiers, send, way):
     else:
         await asyncio.gather(*(akshi.step_async(pay, name) for name in names))
     entries = sorted(entry.text for entry in journal.read()[0] if entry.tag == "{way}")
-    out = entries, [akshi.records("boardTIER").get("{way}" + name).value["count"] for name in names]
+    counts = akshi.records("countsTIER")
+    out = entries, [counts.get("{way}" + name).value["count"] for name in names]
     """)
     for task in tasks:
         assert out_of(task) == [["busy", "drop", "fine"], [1, 1, 1]]

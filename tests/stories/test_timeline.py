@@ -38,7 +38,10 @@ def answer(task):
     if task.text == "delegate":
         akshi.a2a.wait([akshi.a2a.send("self/sleeper", "nap")], 600_000)
     akshi.approval("Discount for " + task.text)
-    akshi.step(mail)
+    try:
+        akshi.step(mail)
+    except akshi.StepFailed as failed:  # which would pause the task
+        raise akshi.GiveUp(failed.text) from None
 """
 AGENT = """
 [[agents]]
