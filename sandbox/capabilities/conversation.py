@@ -109,6 +109,9 @@ def conversations_of(context: CallContext) -> ConversationPort:
 class GiveUpCall(CallWithoutTarget):
     """The form `{"withdraw": NUMBER}` of `task.ask`: withdraw a started call's approval request."""
 
+    name = "task.ask"
+    capability = None
+    effect = Effect.READ
     flow = no_flow
 
     number: int

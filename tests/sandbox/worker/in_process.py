@@ -26,13 +26,15 @@ class Node(Channel):
     def __init__(self, answers: Mapping[str, str | Fault] = ANSWERS) -> None:
         self.calls: list[tuple[object, ...]] = []
         self._answers = answers
+        self._number = 0
 
     def send(self, frame: Frame) -> None:
         assert isinstance(frame, Call)
         self.calls.append((frame.function, *frame.arguments))
+        self._number = frame.number
 
     def receive(self) -> Frame:
-        return Answer(len(self.calls) - 1, self._answers.get(str(self.calls[-1][0]), ""))
+        return Answer(self._number, self._answers.get(str(self.calls[-1][0]), ""))
 
 
 def run(engine: WasmEngine, code: bytes, text: str, node: Node) -> GuestReturned | Faulted:
