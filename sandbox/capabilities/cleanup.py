@@ -25,7 +25,7 @@ class CallPlace(StrEnum):
     OTHER = "other"
 
 
-_BODY: Final = re.compile(rf"([0-9]{{1,9}}) ({'|'.join(CallPlace)})")
+_BODY: Final = re.compile(r"([0-9]{1,9}) (finally|except|step|result|other)")
 
 
 @dataclass(frozen=True, slots=True)

@@ -646,10 +646,10 @@ def is_task_unfinished(database: SqlConnection, task_id: bytes | None) -> bool:
     return bool(database.value(sql, (task_id,)))
 
 
-def has_unfinished_tasks(database: SqlConnection) -> bool:
-    """Return whether a received task is unfinished. The tables need not exist."""
-    sql = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL LIMIT 1"
-    return database.has_table("tasks_received") and database.row(sql) is not None
+def has_unfinished_tasks(database: SqlConnection, agent: str = "") -> bool:
+    """Return whether a task of `agent`, or of any, is unfinished. The tables need not exist."""
+    sql = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL AND ? IN ('', agent) LIMIT 1"
+    return database.has_table("tasks_received") and database.row(sql, (agent,)) is not None
 
 
 def has_trace_table(database: SqlConnection) -> bool:

@@ -34,6 +34,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.errors import MalformedInput
 from sync.storage.database import Database
 from sync.tasks.early_events import EarlyEvents
+from sync.tasks.running import has_unfinished_tasks
 
 TABLE: Final = """
 CREATE TABLE IF NOT EXISTS agent_records (
@@ -139,9 +140,7 @@ class AgentRecords:
 
     def note_removed(self, agent: str, *, had_cleanups: bool) -> None:
         """Record that the next start must end the unfinished tasks that `agent` has now."""
-        sql = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL AND agent = ? LIMIT 1"
-        has_started = self._database.has_table("tasks_received")  # the first start creates it
-        if has_started and self._database.value(sql, (agent,)):
+        if has_unfinished_tasks(self._database, agent):
             self._write("", "removed", {agent: had_cleanups} | self.removed())
 
     def removed(self) -> dict[str, bool]:
