@@ -155,7 +155,7 @@ async def test_hundreds_of_concurrent_calls_fit_into_the_memory_limit(host, fold
     code = """
         import akshi, asyncio
         async def answer(task):
-            wait = akshi._host._async(akshi.task.wait)
+            wait = akshi._turns._async(akshi.task.wait)
             return str(len(await asyncio.gather(*(wait(200) for _ in range(400)))))
     """
     await start_runner(host, folder, code, memory_mb=192)

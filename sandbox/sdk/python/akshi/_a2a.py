@@ -11,16 +11,9 @@ from wit_world.imports import a2a as _a2a
 
 from akshi._cleanup import wait_for_requests
 from akshi._files import _loaded, _parts, _written
-from akshi._host import (
-    _TIMEOUT_MS_MAX,
-    _as_first_read,
-    _async,
-    _checked_ms,
-    _named,
-    _plain,
-    _timeout_ms,
-    runtime,
-)
+from akshi._first_read import _as_first_read
+from akshi._host import _TIMEOUT_MS_MAX, _checked_ms, _named, _plain, _timeout_ms, runtime
+from akshi._turns import _async
 
 if TYPE_CHECKING:
     from akshi_schema.convert import Shape

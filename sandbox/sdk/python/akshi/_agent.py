@@ -25,15 +25,8 @@ from componentize_py_types import Err
 from akshi._cleanup import is_end_of_cleanup, joined, result_of_cleanup
 from akshi._declaration import check_declaration
 from akshi._files import _compact, _loaded, _written, files
-from akshi._host import (
-    Cancellation,
-    _as_first_read,
-    _fault,
-    _is_library_value,
-    _named,
-    _plain,
-    runtime,
-)
+from akshi._first_read import _as_first_read
+from akshi._host import Cancellation, _fault, _is_library_value, _named, _plain, runtime
 
 _SCHEMA_QUERY = '{"schemas":true}'  # the node passes this in place of a task
 _FAILURES = (BadInput, Cancelled, GiveUp, Fault, Err)  # any other exception is a bug

@@ -6,7 +6,8 @@ import math
 from akshi_values import Approval, Fault, NotApproved
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._host import _async, _named, _plain, _refuse_in_step, _timeout_ms, _turn, runtime
+from akshi._host import _named, _plain, _refuse_in_step, _timeout_ms, runtime
+from akshi._turns import _async, _turn
 
 _DECIDE = "http://task.akshi.internal/decide"
 _TIMEOUT_S_MAX = 30 * 24 * 3_600

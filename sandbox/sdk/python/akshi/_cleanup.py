@@ -176,3 +176,7 @@ async def _end_coroutines(owner: object) -> None:
     for task in ended:
         if not task.cancelled() and (error := task.exception()) and not is_end_of_cleanup(error):
             raise error
+
+
+runtime.notice_in = notice_in
+runtime.ask_to_repeat = ask_to_repeat

@@ -8,7 +8,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from akshi_values import Fault, Rows, Value
 from wit_world.imports import database as _database
 
-from akshi._host import _PIECE_BYTES, _async, _base64, _named, _plain, _refuse_in_step, runtime
+from akshi._host import _PIECE_BYTES, _base64, _named, _plain, _refuse_in_step, runtime
+from akshi._turns import _async
 
 _SQL_ROWS_MAX = 500  # per call of `execute_many`; more would only take more memory
 _SQL_ROWS_FIRST = 100

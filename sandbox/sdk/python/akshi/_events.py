@@ -9,7 +9,9 @@ from typing import Any, overload
 from akshi_values import Fault, Json
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._host import _as_first_read, _named, _plain, _refuse_in_step, _timeout_ms, _turn, runtime
+from akshi._first_read import _as_first_read
+from akshi._host import _named, _plain, _refuse_in_step, _timeout_ms, runtime
+from akshi._turns import _turn
 
 _ORIGIN = "http://task.akshi.internal/"
 # The node's limits. It could not even recognize a much larger call as an event.

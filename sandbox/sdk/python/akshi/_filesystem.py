@@ -10,7 +10,8 @@ from typing import Any
 from akshi_values import Fault, File, Piece
 from wit_world.imports import filesystem as _filesystem
 
-from akshi._host import _async, _bytes, runtime
+from akshi._host import _bytes, runtime
+from akshi._turns import _async
 
 _BLOCK_BYTES = 128 << 10  # the read size for an open file
 _BLOCKS_MAX = 16

@@ -1,11 +1,11 @@
-"""Make host calls, blocking or async, and encode their arguments."""
+"""Make host calls, and encode their arguments."""
 
 import base64
 import functools
 import json
 import math
 import sys
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar, copy_context
 from typing import Any, Self
@@ -13,7 +13,7 @@ from typing import Any, Self
 from akshi_values import Fault, Json, Parts
 from componentize_py_types import Err
 
-from akshi._bugs import note_act, note_call
+from akshi._bugs import note_call
 
 _PIECE_BYTES = 240 << 10
 _CALL_BYTES_MAX = 1 << 20
@@ -51,8 +51,6 @@ _state = SdkState(nullcontext())
 _is_in_step = ContextVar("akshi_step", default=False)
 _current_try: ContextVar[Any] = ContextVar("akshi_try", default=None)  # see `_step_calls`
 _has_turn = ContextVar("akshi_turn", default=False)  # in the thread of a `NAME_async` call
-# A task that uses one of these is likely to run again, so its order is worth recording.
-_LASTING = ("approval", "ask", "sleep")
 
 
 class runtime:
@@ -66,6 +64,9 @@ class runtime:
     as_step: Callable[[int, SdkState], AbstractContextManager[None]] | None = None
     # Runs a block as the step with this name, which tier 1 reports for the audit log.
     noted_step: Callable[[str], AbstractContextManager[object]] = nullcontext
+    # `_cleanup` sets these two, because it makes host calls itself.
+    notice_in: Callable[[Fault], int | None]
+    ask_to_repeat: Callable[[int], None]
 
     @staticmethod
     def is_in_step() -> bool:
@@ -94,14 +95,12 @@ class runtime:
             try:
                 return function(*arguments)
             except Err as refusal:
-                from akshi._cleanup import ask_to_repeat, notice_in
-
                 fault = _fault(refusal)
                 if fault.code == "capability-denied" and arguments:
                     fault = _unreadable(arguments[-1]) or fault
-                if (refused := notice_in(fault)) is None:
+                if (refused := runtime.notice_in(fault)) is None:
                     raise fault from refusal
-            ask_to_repeat(refused)
+            runtime.ask_to_repeat(refused)
 
     @staticmethod
     async def awaited[ResultT](call: Callable[[], ResultT]) -> ResultT:
@@ -142,39 +141,6 @@ class Turn:
     async def awaited[ResultT](self, call: Callable[[], ResultT]) -> ResultT:
         """Like `runtime.awaited`, for a call inside the block."""
         return await runtime.awaited(call)
-
-
-def _turn(name: str, *, lasts: bool = True, abandon: Callable[[], None] | None = None) -> Turn:
-    """Return the turn of a call, which a replay finds by `name` and the count of such calls.
-
-    `lasts` makes the task record its order. `abandon` is called if the call is cancelled.
-    """
-    if runtime.as_step is None or runtime.is_in_step() or _has_turn.get():
-        return Turn()
-    from akshi._order import Order, OrderedTurn
-
-    try:
-        state = runtime.state()
-    except Fault:  # there is no task, which the call itself reports
-        return Turn()
-    # Several threads may get here at once.
-    order = vars(state).get("order") or vars(state).setdefault("order", Order(state))
-    return OrderedTurn(order, name, lasts=lasts, abandon=abandon)
-
-
-def _async[**Parameters, ResultT](
-    function: Callable[Parameters, ResultT],
-) -> Callable[Parameters, Coroutine[Any, Any, ResultT]]:
-    """Return an async variant of `function` that does not block the event loop."""
-
-    @functools.wraps(function)
-    async def sibling(*arguments: Parameters.args, **named: Parameters.kwargs) -> ResultT:
-        note_act()  # the thread that makes the call does not see the caller's exception
-        async with _turn(function.__name__, lasts=function.__name__ in _LASTING) as turn:
-            return await turn.awaited(functools.partial(function, *arguments, **named))
-
-    sibling.__name__ += "_async"
-    return sibling
 
 
 @functools.cache
@@ -260,21 +226,6 @@ def _plain(value: object) -> Any:
     from akshi_schema.plain import to_json
 
     return to_json(value)
-
-
-def _as_first_read[ValueT](value: ValueT, classes: set[type], source: str) -> ValueT:
-    """Return `value` with what the default factories of `classes` gave in the task's first run.
-
-    `source` names what the value was read from, and must be the same in each run.
-    """
-    if classes and runtime.as_step is not None and not runtime.is_in_step():
-        from akshi_schema.factories import may_generate
-
-        if may_generate(frozenset(classes)):
-            from akshi._defaults import restore_generated
-
-            restore_generated(value, source)
-    return value
 
 
 def _named(value: object) -> str:

@@ -10,7 +10,8 @@ from urllib.parse import unquote
 from akshi_values import Fault, Json, Response
 from wit_world.imports import http_fetch as _http_fetch
 
-from akshi._host import _PIECE_BYTES, _async, _base64, _bytes, runtime
+from akshi._host import _PIECE_BYTES, _base64, _bytes, runtime
+from akshi._turns import _async
 
 _INLINE_BODY_BYTES_MAX = 512 << 10
 _BODY_BYTES_MAX = 32 << 20

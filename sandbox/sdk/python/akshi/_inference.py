@@ -10,8 +10,9 @@ from akshi_values import Json, Reply, ToolCall
 from wit_world.imports import inference as _inference
 
 from akshi._files import files
-from akshi._host import _async, _joined, runtime
+from akshi._host import _joined, runtime
 from akshi._http import _letters
+from akshi._turns import _async
 
 
 class inference:

@@ -9,8 +9,9 @@ from akshi_values import Entry
 from wit_world.imports import http_fetch as _http_fetch
 from wit_world.imports import journal as _journal
 
-from akshi._host import _async, runtime
+from akshi._host import runtime
 from akshi._http import _JOURNALS
+from akshi._turns import _async
 
 
 class Journal:

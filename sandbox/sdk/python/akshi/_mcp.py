@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 from akshi_values import Json, ToolAnswer
 from wit_world.imports import mcp as _mcp
 
-from akshi._host import _async, _plain, runtime
+from akshi._host import _plain, runtime
+from akshi._turns import _async
 
 if TYPE_CHECKING:
     from akshi_assistant import ToolSource

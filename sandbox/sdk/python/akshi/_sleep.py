@@ -4,7 +4,8 @@ import sys
 
 from wit_world.imports import task as _task
 
-from akshi._host import _async, _timeout_ms, runtime
+from akshi._host import _timeout_ms, runtime
+from akshi._turns import _async
 
 
 def sleep(seconds: float) -> None:

@@ -5,7 +5,8 @@ import json
 from akshi_values import Charge, Json
 from wit_world.imports import spend as _spend
 
-from akshi._host import _async, runtime
+from akshi._host import runtime
+from akshi._turns import _async
 
 
 class spend:

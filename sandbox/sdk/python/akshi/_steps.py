@@ -19,13 +19,14 @@ from wit_world.imports import http_fetch as _http_fetch
 
 from akshi._bugs import note_act
 from akshi._cleanup import refuse_step
-from akshi._host import SdkState, Turn, _base64, _is_in_step, _turn, runtime
+from akshi._host import SdkState, Turn, _base64, _is_in_step, runtime
 from akshi._sleep import sleep, sleep_async
 from akshi._step_classes import check_return_type
 from akshi._step_identity import defined_as, identity_of, name_of
 from akshi._step_tries import Tries
 from akshi._step_values import rebuilt, rebuilt_error, stored, stored_error
 from akshi._task import task
+from akshi._turns import _turn
 
 _ORIGIN = "http://task.akshi.internal/"
 _OUTCOME_BYTES_MAX = (512 << 10) - 16  # a request's body, less the step's number

@@ -8,16 +8,9 @@ from wit_world.imports import http_fetch as _http_fetch
 from wit_world.imports import task as _task
 
 from akshi._files import _loaded, _parts, _written
-from akshi._host import (
-    _async,
-    _checked_ms,
-    _current_try,
-    _refuse_in_step,
-    _timeout_ms,
-    _turn,
-    runtime,
-)
+from akshi._host import _checked_ms, _current_try, _refuse_in_step, _timeout_ms, runtime
 from akshi._http import _JOURNALS
+from akshi._turns import _async, _turn
 
 _WRITTEN_CHARS_MAX = 8 << 10  # per call; within the byte limit for any characters
 

@@ -42,7 +42,7 @@ def ask_node(function: str, body: str | None = None, *, purpose: str = "") -> An
 
 def typed_value(kind: Any, value: Any) -> Any:
     """Convert a model's JSON to the type `kind`, alike in each run of the task. Raises Mismatch."""
-    from akshi._host import _as_first_read
+    from akshi._first_read import _as_first_read
     from akshi_schema.convert import INPUT, model_shape
 
     shape = model_shape(kind)
