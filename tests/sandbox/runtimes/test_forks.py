@@ -119,7 +119,7 @@ async def test_import_that_makes_a_host_call_is_reported(python, line, does):
     ("source", "why"), [("1 / 0", "ZeroDivisionError"), ("while True: pass", "fuel")]
 )
 async def test_failing_import_fails_every_task(python, source, why):
-    worker = await python.worker(source, fuel=300_000_000)
+    worker = await python.worker(source, fuel=500_000_000)  # enough to import the SDK
     for _ in range(2):
         assert why in await python.run(worker)
     worker.close()
