@@ -381,7 +381,7 @@ class TaskReceiver:
         if self.cleanups.is_settling(task):
             if isinstance(outcome, Cancelled):
                 return self._settle(task, now, label) + self._fill_slots(task.agent, now)
-            self.cleanups.close(task.id)  # it has ended by itself before it was told
+            self.cleanups.close(task.id)  # it ended before the cancellation reached it
         elif task.id in self.cleanups.due() and not isinstance(outcome, Completed):
             problem = f": {outcome.why}" if isinstance(outcome, Failed) else ""
             outcome = outcome_after_cleanup(task, f"its cleanup did not finish{problem}")

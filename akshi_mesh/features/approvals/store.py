@@ -125,7 +125,7 @@ class ApprovalStore:
         return None if found is None else Approval.decode(found)
 
     def forget_calls(self, task_id: bytes, after: int) -> None:
-        """Let a task ask anew for the calls after `after`, which had no effect and are made again.
+        """Let a task ask again for the calls after `after`, which had no effect and are repeated.
 
         Their used approvals stay used, but `last_of_call` no longer finds them.
         """

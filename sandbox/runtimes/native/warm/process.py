@@ -151,7 +151,7 @@ class RunnerProcess(ProgramProcess):
         return [task.assignment.tenant for task in tasks if task.assignment.tenant]
 
     def park_if_due(self, is_wanted: Callable[[], bool]) -> None:
-        """Park the tasks if all are due. `is_wanted` tells whether another task needs the room."""
+        """Park the tasks if all are due. `is_wanted` says if another task needs the process."""
 
         def are_due() -> bool:
             tenants = self.tenants()

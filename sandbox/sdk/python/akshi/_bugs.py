@@ -51,7 +51,7 @@ def is_bug(error: BaseException) -> bool:
         return all(map(is_bug, error.exceptions))
     if isinstance(error, Fault):
         return error.code not in _FINAL_CODES
-    if isinstance(error, TimeoutError):  # that of a socket is as unexpected as any other OSError
+    if isinstance(error, TimeoutError):  # a socket's is as unexpected as any other OSError
         return not _raising_module(error).startswith(_WAITING_MODULES)
     return isinstance(error, Exception | SystemExit) and not isinstance(error, GiveUp)
 

@@ -153,7 +153,7 @@ async def _end_coroutines(owner: object) -> None:
     import asyncio
 
     def is_own(task: asyncio.Task[object]) -> bool:
-        # A library's coroutine, such as that of a connection pool, may serve other tasks too.
+        # A library's coroutine, such as a connection pool's, may serve other tasks too.
         files = (frame.f_code.co_filename for frame in frames_of(task))
         is_library = "site-packages" in next(files, "")
         return task.get_context().get(_owner) is owner and not is_library

@@ -22,7 +22,7 @@ _OTHERS = ("a2a.wait", "inference.prompt", "task.wait")
 
 
 class MockCancellation:
-    """Cancels one task at `cancels_at`, which is the number of a call or a text of its progress."""
+    """Cancels one task at `cancels_at`, which is a call's number or a progress text."""
 
     def __init__(self, cancels_at: int | str | None) -> None:
         self.has_arrived = False
