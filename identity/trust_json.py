@@ -15,7 +15,7 @@ from identity.permissions import CapRight, DailySpend, Right, Scope
 from identity.trust_entries import Fleet, TagLine, Trusted, check_tags
 
 JSON_LENGTH_MAX: Final = 16 << 20  # about 50,000 peers; a larger file is rejected
-VERSION_MAX: Final = 10  # always written; each earlier format is a subset of it
+VERSION_MAX: Final = 11  # always written; each earlier format is a subset of it
 _JOURNAL_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")  # docs/spec/journal.md §2
 
 

@@ -28,7 +28,7 @@ def test_trust_file_of_each_format_is_read_and_written_in_the_newest(version: in
     entry = {"did": did, "rights": [], "approves": True}
     stored = {"version": version, "trusted": [entry], "revoked": [], "accepted_forks": []}
     written = TrustStore.from_json(json.dumps(stored)).to_json()
-    assert json.loads(written) == stored | {"version": 10}
+    assert json.loads(written) == stored | {"version": 11}
     assert TrustStore.from_json(written).to_json() == written
 
 

@@ -33,7 +33,7 @@ def test_version_3_entry_with_every_permission_gains_no_model():
     document = {"version": 3, "trusted": [entry], "revoked": [], "accepted_forks": []}
     store = TrustStore.from_json(json.dumps(document))
     assert not store.covers(KEY, "inference", "big", now_ms=0)
-    assert json.loads(store.to_json()) == document | {"version": 10}
+    assert json.loads(store.to_json()) == document | {"version": 11}
 
 
 def test_invalid_rate_is_rejected():

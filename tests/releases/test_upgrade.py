@@ -89,7 +89,7 @@ def test_older_release_refuses_newer_files_and_names_cause(release, tmp_path):
     )
     old = new_node(tmp_path / "old", release)  # without the new database, which it reads first
     shutil.copy(new.home / "security/trust.json", old.home / "security")
-    assert f"trust.json {later} (format 10, " in old.run("run").stderr
+    assert f"trust.json {later} (format 11, " in old.run("run").stderr
 
 
 def test_previous_release_refuses_an_upgraded_home(tmp_path):
