@@ -14,6 +14,7 @@ $AKSHI_HOME_DIR, $XDG_DATA_HOME/akshi or ~/.local/share/akshi (mode 0700) contai
   node.db       tasks, journals and the audit log
   node.kept     marker: node.db has existed
   node.lost     marker: node.db went missing, and the owner has not acknowledged it
+  node.hold     marker: the access that waits for the owner's confirmation (storage/hold.py)
   agents/       NAME.db for each agent that has a database                  0700, files 0600
   reserve       space for urgent writes on a full disk
   runtime.toml  the configuration, unless -c selects another file
@@ -270,6 +271,7 @@ class Home:
     database_path = _InHome("node.db")
     kept_path = _InHome("node.kept")
     lost_path = _InHome("node.lost")
+    hold_path = _InHome("node.hold")
     databases_path = _InHome("agents")
     workspaces_path = _InHome("workspaces")
     channels_path = _InHome("channels")  # the accounts of Delta Chat channels

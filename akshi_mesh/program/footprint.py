@@ -22,7 +22,7 @@ from identity.files import NODE_KEY
 _HOME_PATTERNS: Final = (
     *("cache", "encoders", "fleet", "kept-code", "packages", "restoring", "run", "workspaces"),
     *("channels", "copies", "kept-sources", "pinned-skills"),
-    *("node.db*", "node.kept", "node.lost", "node.log*"),
+    *("node.db*", "node.hold", "node.kept", "node.lost", "node.log*"),
     *("advisories.json", "format", "inventory.cbor", "reserve", "runtime.toml"),
 )
 _DATABASE_PATTERNS: Final = ("*.db", "*.db-*")

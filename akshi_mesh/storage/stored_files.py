@@ -40,6 +40,7 @@ IN_HOME: Final = {
         NODE, "The database from before an upgrade", "The next upgrade, except for format 14"
     ),
     "node.db.damaged-*": ListedPath(NODE, "The database from before a repair", _BY_HAND),
+    "node.hold": ListedPath(NODE, "The access that is on hold", "`trust confirm`", FORBIDS),
     "node.kept": ListedPath(NODE, "A mark that `node.db` has existed", authority=FORBIDS),
     "node.lost": ListedPath(NODE, "A mark that `node.db` went missing", "`spend resume`", FORBIDS),
     "node.log*": ListedPath(NODE, "The log of a detached node", _BY_HAND),

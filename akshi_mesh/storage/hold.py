@@ -1,0 +1,86 @@
+"""The marker file of a node that may have forgotten a revocation.
+
+A restore or a repair can bring back access that the owner has withdrawn. Until the owner confirms
+it, the node is *on hold*: it does not use the kinds of access that the marker names. The marker is
+a file of its own, because the database is what may have been lost.
+
+Only the holder of the home's lock may change the marker.
+"""
+
+import json
+from collections.abc import Iterable
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Final
+
+from identity.files import flush_path, replace_file
+
+CONFIRM: Final = "akshi-node trust confirm"
+_FORMAT: Final = 1
+_BYTES_MAX: Final = 4_096  # a real marker has about 200
+
+
+class AccessKind(StrEnum):
+    """A kind of access that can be on hold."""
+
+    PEERS = "peers"  # all links and mail, and therefore all grants
+    TOKENS = "tokens"
+    SECRETS = "secrets"
+    MONEY = "money"
+    AGENTS = "agents"  # the permissions with which agents reach outside the node
+
+
+@dataclass(frozen=True, slots=True)
+class AccessHold:
+    """What is on hold. `why` completes the sentence "This node is on hold, because ..."."""
+
+    kinds: frozenset[AccessKind]
+    why: str
+
+
+EVERYTHING: Final = frozenset(AccessKind)
+UNREADABLE: Final = AccessHold(EVERYTHING, "its file node.hold is unreadable")
+
+
+def read_hold(path: Path) -> AccessHold | None:
+    """Return the hold in the marker at `path`, or None if there is no marker.
+
+    A marker that is damaged, or that a newer release wrote, holds everything.
+    """
+    try:
+        with path.open("rb") as file:
+            stored = json.loads(file.read(_BYTES_MAX))
+    except FileNotFoundError:
+        return UNREADABLE if path.is_symlink() else None
+    except OSError, ValueError, RecursionError:
+        return UNREADABLE
+    match stored:
+        case {"format": number, "kinds": [_, *_] as kinds, "why": str(why)} if number == _FORMAT:
+            if all(kind in list(AccessKind) for kind in kinds):
+                return AccessHold(frozenset(map(AccessKind, kinds)), why)
+    return UNREADABLE
+
+
+def place_hold(path: Path, kinds: Iterable[AccessKind], why: str) -> None:
+    """Durably add `kinds` to the hold. Call this before the doubtful data can be used.
+
+    Raises:
+        OSError: The marker is unchanged.
+    """
+    held = set(kinds)
+    if not held:
+        return
+    earlier = read_hold(path)
+    if earlier is not None:
+        if held <= earlier.kinds and earlier is not UNREADABLE:
+            return
+        held |= earlier.kinds
+    stored = {"format": _FORMAT, "kinds": sorted(held), "why": why}
+    replace_file(path, json.dumps(stored).encode())
+
+
+def lift_hold(path: Path) -> None:
+    """Durably delete the marker. Raises OSError."""
+    path.unlink(missing_ok=True)
+    flush_path(path.parent)
