@@ -5,6 +5,9 @@ read in every plausible way, and each value is judged on its own, whatever the o
 
 Both sides become keys. A value matches if it has a key that starts with `start`, or
 that is among the `wholes`. An index holds the same keys, with long ones shortened.
+
+Amounts are stored as decimal text, and look like any other number in a table. So they match only as
+a whole: "1" finds "1.00", but not "14.10". A leading zero marks a code, which matches like text.
 """
 
 import json
@@ -13,7 +16,7 @@ import unicodedata
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple, Self
 
-from sync.records.order import NUMBER, TEXT, fold, order_key
+from sync.records.order import NUMBER, TEXT, fold, number_of, order_key
 
 SHOWS: Final = "shows"  # the operator of such a condition, which `find` does not accept
 _BOOLEANS: Final = {"yes": True, "no": False, "true": True, "false": False}
@@ -22,6 +25,7 @@ _SELECTORS: Final = re.compile(
     r"[\u034f\u17b4\u17b5\u180b-\u180f\ufe00-\ufe0f\U000e0100-\U000e01ef]"
 )
 _ITEM: Final = b"\x07"  # starts the key of a list's text item, after all classes of `order.py`
+_CODE: Final = re.compile(r"0[0-9]")
 # Numbers with a decimal comma and with a decimal point. "1,200" is both.
 _COMMA_NUMBER: Final = re.compile(r"-?(?:[0-9]+|[0-9]{1,3}(?:[. '][0-9]{3})+)(?:,[0-9]+)?")
 _POINT_NUMBER: Final = re.compile(r"-?[0-9]{1,3}(?:[, '][0-9]{3})+(?:\.[0-9]+)?")
@@ -32,6 +36,7 @@ class TypedSearch(NamedTuple):
 
     start: bytes
     wholes: frozenset[bytes]
+    is_shortened: bool
 
     @classmethod
     def of(cls, typed: str) -> Self:
@@ -41,9 +46,11 @@ class TypedSearch(NamedTuple):
             wholes.add(order_key(_BOOLEANS[text]))
         wholes.update(key for key in map(order_key, _spellings(text)) if key.startswith(NUMBER))
         start = _plain(typed.removesuffix("…") or typed)  # a table shortens a long cell
-        return cls(TEXT + start.encode(), frozenset(wholes))
+        return cls(TEXT + start.encode(), frozenset(wholes), typed.endswith("…"))
 
     def matches(self, value: Any) -> bool:
+        if _is_amount(value) and not self.is_shortened:
+            return order_key(value) in self.wholes
         return any(key in self.wholes or key.startswith(self.start) for key in search_keys(value))
 
 
@@ -63,6 +70,10 @@ def search_keys(value: Any) -> Iterator[bytes]:
                 yield _ITEM + _plain(item).encode()
             if item[-1:].isdigit() and (key := order_key(item)).startswith(NUMBER):
                 yield key  # an import stores amounts as decimal text
+
+
+def _is_amount(value: Any) -> bool:
+    return isinstance(value, str) and number_of(value) is not None and not _CODE.match(value)
 
 
 def _plain(text: str) -> str:
@@ -88,6 +99,8 @@ def _escaped(char: str) -> str:
 def _spellings(text: str) -> Iterator[str]:
     """Yield the ways to write `text` that may be a number in JSON."""
     yield text
+    if number_of(text) is not None:
+        return  # a table shows numbers in this form, so 1.125 does not also mean 1125
     if _COMMA_NUMBER.fullmatch(text):
         yield re.sub("[. ']", "", text).replace(",", ".")
     if _POINT_NUMBER.fullmatch(text):

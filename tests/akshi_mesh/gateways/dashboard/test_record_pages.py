@@ -75,7 +75,7 @@ def test_conflict_is_resolved_from_home(page):
 def test_search_pages_both_ways_and_an_erasure_names_its_record(page):
     page.goto(f"{home_of(page)}/journals/{LONG}")
     page.get_by_label("Column").select_option("qty")
-    page.get_by_label("Starts with").fill("10")
+    page.get_by_label("Look for").fill("10")
     page.get_by_role("button", name="Search").click()
     expect(page.get_by_role("heading", name="68 of 118 records")).to_be_visible()
     look(page, "found")

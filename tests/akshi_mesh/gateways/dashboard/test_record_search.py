@@ -61,7 +61,7 @@ def picture(page, name):
 
 
 def search(page, text):
-    page.get_by_label("Starts with").fill(text)
+    page.get_by_label("Look for").fill(text)
     page.get_by_role("button", name="Search").click()
 
 

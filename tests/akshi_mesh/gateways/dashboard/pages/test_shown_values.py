@@ -2,9 +2,12 @@
 
 import html
 import json
+import operator
 import random
 import re
 from contextlib import asynccontextmanager
+from datetime import date
+from decimal import Decimal
 from unittest.mock import ANY
 from urllib.parse import urlencode
 
@@ -120,6 +123,45 @@ async def test_every_shown_value_finds_its_record_and_the_export_agrees(seed, mo
             assert f">{len(found)} of 30 records<" in page.text
             export = await press(browser, page, "Export the matches", format="jsonl")
             assert [json.loads(line)["id"] for line in export.text.split("\n")[:-1]] == found
+
+
+def amount(draw):
+    """Return one of a few amounts that start alike, or that differ only in their separator."""
+    return draw.choice(["1", "1.00", "1.125", "1125", "14.10", "14.1", "18.50", "-1", "-1.5", "0"])
+
+
+# For each type of column: a generator, and the value in Python of what a cell shows.
+COLUMNS = {
+    "decimal": (amount, Decimal),
+    "integer": (lambda draw: int(Decimal(amount(draw))), int),
+    "number": (lambda draw: float(amount(draw)), float),
+    "numeric": (lambda draw: json.loads(amount(draw)), Decimal),
+    "boolean": (lambda draw: draw.random() < 0.5, json.loads),
+    "date": (
+        lambda draw: f"2027-{draw.choice(['01', '11'])}-1{draw.randrange(3)}",
+        date.fromisoformat,
+    ),
+    "datetime": (lambda draw: f"2027-01-11T10:0{draw.randrange(3)}:0{draw.randrange(3)}", str),
+    "text": (lambda draw: draw.choice(["a", "A", "01", "1x"]) + "b" * draw.randrange(3), str.lower),
+}
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("kind", COLUMNS)
+async def test_shown_value_finds_exactly_the_equal_ones_and_text_its_continuations(kind, seed):
+    draw = random.Random(seed)
+    generate, parse = COLUMNS[kind]
+    holds = str.startswith if kind == "text" else operator.eq
+    async with table_of({"v": generate(draw)} for _ in range(40)) as browser:
+        shown = cells(await browser.ask(TABLE))
+        assert len(shown) == 40
+        for text in sorted(set(shown.values())):
+            expected = [key for key, cell in shown.items() if holds(parse(cell), parse(text))]
+            assert list(cells(await search(browser, text))) == expected, text
+
+
+def test_long_number_is_found_by_its_shortened_cell():
+    assert TypedSearch.of("12…").matches("12" * 50)
 
 
 @pytest.mark.parametrize("first", [None, "n/a"])
