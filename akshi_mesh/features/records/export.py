@@ -39,6 +39,8 @@ ROWS_MAX: Final = 1_048_576
 CELL_CHARS_MAX: Final = 32_767
 STEP_ROWS: Final = 1_000  # between two reports of progress
 _DATE: Final = re.compile(r"[1-9][0-9]{3}-[0-9]{2}-[0-9]{2}")
+# What an import stores for the type `decimal`. A leading zero marks a code.
+_DECIMAL: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,19})(?:\.[0-9]{1,18})?")
 _LIKE_THOUSANDS: Final = re.compile(r"-?[1-9][0-9]{0,2},[0-9]{3}")
 _MANY_DIGITS: Final = re.compile(r"[0-9]{19}")
 _LISTED_KEYS: Final = frozenset({"journal", "version", "conflicts", "value"})
@@ -76,8 +78,14 @@ class CellType(StrEnum):
     INTEGER = "integer"
     NUMBER = "number"
     NUMERIC = "numeric"  # integers and floats, which keeps 2 apart from 2.0
+    DECIMAL = "decimal"  # text with the exact digits of an amount
     BOOLEAN = "boolean"
     JSON = "json"
+
+
+def with_decimal_comma(value: object) -> str | None:
+    """Return the cell that CSV with semicolons has for decimal text, or None for other values."""
+    return value.replace(".", ",") if isinstance(value, str) and _DECIMAL.fullmatch(value) else None
 
 
 def page_call(
@@ -99,6 +107,8 @@ class RecordExport:
     count: int = field(default=0, init=False)
     _columns: dict[str, set[CellType]] = field(default_factory=dict, init=False)
     _spaced: set[str] = field(default_factory=set, init=False)  # an import would trim their text
+    _with_points: set[str] = field(default_factory=set, init=False)  # some text has a point
+    _needs_mark: bool = field(default=False, init=False)  # a decimal was written like thousands
     _id_column: str = field(default="id", init=False)
     _losses: Counter[str] = field(default_factory=Counter, init=False)
 
@@ -128,6 +138,8 @@ class RecordExport:
                 types.add(_type_of(value))
             if isinstance(value, str) and value != value.strip():
                 self._spaced.add(name)
+            if isinstance(value, str) and "." in value:
+                self._with_points.add(name)
         if len(self._columns) + 2 > COLUMNS_MAX:  # with the ID and the version
             raise BadRequest(
                 f"could not export as CSV: the records need more than {COLUMNS_MAX:,} columns",
@@ -167,12 +179,15 @@ class RecordExport:
             yield delimiter.join([self._text_cell(record_id), *cells]) + "\r\n"
 
     def _column_types(self) -> dict[str, CellType]:
-        return {name: self._common_type(types) for name, types in self._columns.items()}
+        return {name: self._common_type(name) for name in self._columns}
 
-    def _common_type(self, types: set[CellType]) -> CellType:
+    def _common_type(self, name: str) -> CellType:
+        types = self._columns[name]
+        if types == {CellType.DECIMAL} and name not in self._with_points:
+            return CellType.TEXT  # digits alone may be postal codes
         if len(types) == 1:
             return next(iter(types))
-        if types <= {CellType.TEXT, CellType.DATE}:
+        if types <= {CellType.TEXT, CellType.DATE, CellType.DECIMAL}:
             return CellType.TEXT
         if types == {CellType.INTEGER, CellType.NUMBER}:
             return CellType.NUMERIC  # unlike JSON, it may be saved with decimal commas
@@ -183,11 +198,21 @@ class RecordExport:
             return ""
         if kind in {CellType.TEXT, CellType.DATE}:
             return self._text_cell(value)
+        if kind is CellType.DECIMAL:
+            return self._decimal_cell(value)
         text = self._json(value) if kind is CellType.JSON else _encode(value)
         if kind in {CellType.NUMBER, CellType.NUMERIC} and self.format is ExportFormat.SEMICOLONS:
             text = text.replace(".", ",")
             return f"{text}0" if _LIKE_THOUSANDS.fullmatch(text) else text
         return text if isinstance(value, int | float) else self._text_cell(text)
+
+    def _decimal_cell(self, digits: str) -> str:
+        if self.format is not ExportFormat.SEMICOLONS:
+            return digits
+        cell = digits.replace(".", ",")
+        # A float gets another zero to tell it from thousands, but that would change a decimal.
+        self._needs_mark |= bool(_LIKE_THOUSANDS.fullmatch(cell))
+        return cell
 
     def _json(self, value: object) -> str:
         """Encode `value`, and count it if the strict parser of an import would refuse it."""
@@ -239,6 +264,8 @@ class RecordExport:
         options = [] if self._id_column == "id" else ["--id", self._id_column]
         if self.format is not ExportFormat.JSON_LINES:
             options.append("--unescape")
+        if self._needs_mark:
+            options += ["--decimal-mark", "comma"]
         for name, kind in self._column_types().items():
             if kind is not CellType.TEXT or name in self._spaced:
                 typed = f"{name}={kind}"
@@ -256,6 +283,8 @@ class RecordExport:
 def _type_of(value: object) -> CellType:
     """Return the type that reads `value` back. Only JSON reads numbers of extreme sizes."""
     if isinstance(value, str):
+        if _DECIMAL.fullmatch(value):
+            return CellType.DECIMAL
         return CellType.DATE if _is_date(value) else CellType.TEXT
     if isinstance(value, bool):
         return CellType.BOOLEAN

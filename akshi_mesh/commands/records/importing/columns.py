@@ -13,6 +13,7 @@ from akshi_mesh.commands.records.importing.options import ImportOptions
 from akshi_mesh.commands.records.importing.saved_forms import is_exported_form, is_saved_form
 from akshi_mesh.commands.records.importing.stored import is_same_value
 from akshi_mesh.features.records.escaping import unescaped
+from akshi_mesh.features.records.export import with_decimal_comma
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
 from sync.records.patch import DELETED
@@ -226,6 +227,8 @@ class TableColumn:
                 return stored.value if is_blank else None
             is_shown = cell.text == stored.value or is_exported_form(text, stored.value)
             is_reread = bool(self.options.decimal_mark) and isinstance(stored.value, float)
+            if self.delimiter == ";" and not self.options.decimal_mark:
+                is_shown |= text == with_decimal_comma(stored.value)
             if is_shown and not (self.is_declared or is_reread):
                 if (
                     isinstance(stored.value, str)

@@ -86,6 +86,25 @@ def test_semicolons_come_with_decimal_commas_that_cannot_be_read_as_thousands():
     assert [row[1] for row in rows_of(data, ";")] == ["x", "1,5", "1,1250", "2"]
 
 
+@pytest.mark.parametrize(
+    ("file_format", "expected"),
+    [(ExportFormat.CSV, '"a",14.10,197.04,'), (ExportFormat.SEMICOLONS, '"a";14,10;197,04;')],
+)
+def test_decimal_text_is_written_like_the_other_numbers(file_format, expected):
+    result, data = exported(
+        {"a": {"cost": "14.10", "kg": 197.04}, "b": {"cost": "-3"}}, file_format
+    )
+    assert data.decode().splitlines()[1].startswith(expected)
+    assert result.import_options()[1:] == ["--type", "cost=decimal", "--type", "kg=number"]
+
+
+@pytest.mark.parametrize("texts", [["69001", "75001"], ["1.5", "01.5"], ["1.5", "1.5.2"]])
+def test_codes_stay_text(texts):
+    result, data = exported({text: {"x": text} for text in texts}, ExportFormat.SEMICOLONS)
+    assert all(f';"{text}";' in data.decode() for text in texts)
+    assert result.import_options() == ["--unescape"]
+
+
 @pytest.mark.parametrize("name", ["id", "ID"])
 def test_field_called_id_does_not_hide_the_id(name):
     result, data = exported({"a": {name: "b"}}, ExportFormat.JSON_LINES)

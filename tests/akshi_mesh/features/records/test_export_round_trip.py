@@ -106,3 +106,19 @@ def test_prices_with_and_without_fractions_return_unchanged(node, tmp_path, opti
     if not options:
         path.write_bytes(path.read_bytes().replace(b",", b";").replace(b".", b","))
         assert "0 records written" in node.must(*words).out
+
+
+@pytest.mark.parametrize("options", [[], ["--semicolons"]])
+@pytest.mark.parametrize("costs", [["1.120", "-2.500"], ["14.10", "3", "1.000", "-0.50"]])
+def test_decimals_keep_their_digits_even_if_they_look_like_thousands(
+    node, tmp_path, options, costs
+):
+    journal, path = f"costs{len(options)}-{len(costs)}", tmp_path / "a.csv"
+    records = {f"c{at}": {"cost": cost, "kg": 1.125} for at, cost in enumerate(costs)}
+    node.process.client.records(journal).update_many(records)
+    done = node.must("records", "export", journal, f"--output={path}", *options, "--json")
+    assert "0 records written" in node.must("records", "update-many", journal, str(path)).out
+    words = shlex.split(done.objects[0]["import_command"])[1:]
+    node.must(*(f"{word}-copy" if word == journal else word for word in words))
+    copied = node.process.client.records(f"{journal}-copy").list()
+    assert {record.id: record.value for record in copied} == records

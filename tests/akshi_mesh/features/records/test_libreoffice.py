@@ -1,8 +1,10 @@
 """A real LibreOffice opens an export or a generated workbook and saves it, to be imported."""
 
 import csv
+import random
 import shlex
 import subprocess
+from decimal import Decimal
 
 import pytest
 
@@ -86,3 +88,22 @@ def test_export_that_libreoffice_saved_is_imported_again(node, tmp_path, extensi
     assert found == ITEMS
     again = node.must("records", "update-many", journal, str(saved), *options)
     assert "0 records written" in again.out
+
+
+@pytest.mark.parametrize("has_semicolons", [False, True], ids=["english", "german"])
+def test_libreoffice_sums_the_exported_columns(node, tmp_path, has_semicolons):
+    draw = random.Random(1)
+    costs = ["14.10", "1.125", "3", *(f"{draw.uniform(-50, 2_000):.2f}" for _ in range(30))]
+    rows = {f"r{at}": {"cost": cost, "kg": float(cost), "qty": at} for at, cost in enumerate(costs)}
+    journal = f"sums-{has_semicolons}".lower()
+    node.process.client.records(journal).update_many(rows)
+    exported = tmp_path / "sums.csv"
+    flags = ["--semicolons"] if has_semicolons else []
+    node.must("records", "export", journal, f"--output={exported}", *flags)
+    formulas = [f"=SUM({column}2:{column}{len(rows) + 1})" for column in "BCD"]
+    with exported.open("a") as file:
+        file.write((";" if has_semicolons else ",").join(["sum", *formulas]))
+    saved = saved_again(exported, "csv", f"--infilter={OPENING[has_semicolons]}")
+    *_, sums = csv.reader(saved.read_text().splitlines(), delimiter=";")
+    total = sum(map(Decimal, costs))
+    assert list(map(Decimal, sums[1:4])) == [total, total, sum(range(len(rows)))]
