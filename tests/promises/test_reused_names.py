@@ -7,7 +7,7 @@ then searches every table and every file, also outside the home.
 import json
 import secrets
 import socket
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -99,8 +99,12 @@ def declared_name(node, path):
 
 
 def assert_only_leftovers(node, owner, name, text=None):
-    undeclared = places_with(node, name) - leftovers(owner).keys()
-    assert not undeclared, " ".join(sorted(undeclared))
+    def undeclared():
+        return places_with(node, name) - leftovers(owner).keys()
+
+    with suppress(AssertionError):  # some rows go at a service's next poll
+        world.wait_until(lambda: not undeclared(), "end of the name")
+    assert not undeclared()
     if text:
         assert places_with(node, text) == set()
 

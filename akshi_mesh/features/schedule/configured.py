@@ -84,6 +84,7 @@ class ConfiguredSchedules:
             if schedule_id not in self.schedules:
                 with self.database.transaction():
                     self._forget(schedule_id)
+                    self.runs.disown(schedule_id)
 
     def recent_tasks(self, schedule_id: str) -> deque[bytes]:
         """Return a schedule's latest tasks, newest first. Only the last one survives a restart."""

@@ -299,6 +299,14 @@ class RunTracker:
         self._skipped.pop(schedule, None)
         self.database.execute("DELETE FROM schedule_outcomes WHERE schedule = ?", (schedule,))
 
+    def disown(self, schedule: str) -> None:
+        """Detach the open runs from a removed schedule, in the caller's transaction.
+
+        They still deliver their results, but a new schedule of that name learns nothing of them.
+        """
+        sql = "UPDATE schedule_runs SET schedule = '' WHERE schedule = ?"
+        self.database.execute(sql, (schedule,))
+
     def cancel_of(self, creator: bytes) -> None:
         """End the runs that a device created, without a cleanup, in the caller's transaction."""
         for row in self._rows("creator = ?", creator):
@@ -333,7 +341,7 @@ class RunTracker:
             return
         post_id, failed_ms = self._outcome(row.schedule)
         now_ms = self.clock().wall_ms
-        name = f"The scheduled task {row.schedule}"
+        name = f"The scheduled task {row.schedule}".rstrip()
         title = task.title.partition("\n")[0]
         pause = _PAUSED if row.note == _PAUSED else ""  # the owner is told, however the run ended
         if task.state is TaskState.CANCELED:

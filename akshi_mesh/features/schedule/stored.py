@@ -117,6 +117,7 @@ class StoredSchedules:
             self.delivered.forget(schedule)
             if schedule.kind != "remind":
                 self.runs.forget(schedule.id)
+                self.runs.disown(schedule.id)
 
     def _drop(self, schedule: StoredSchedule) -> None:
         """Remove a schedule that is over. A watcher's open run still needs its last result."""

@@ -2,6 +2,7 @@
 
 import json
 import tomllib
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -408,3 +409,16 @@ def test_next_reminders_leave_out_tasks_and_held_ones(node):
     add(node, held="restore")
     node.stored.hold(add(node, rule=HOURLY), "")
     assert [item.text for item in node.stored.next_reminders(2)] == ["in 3", "in 4"]
+
+
+def test_open_run_of_a_removed_schedule_tells_a_new_one_of_its_name_nothing(node):
+    add(node, "watch", rule=HOURLY)
+    old_run = start_run(node)
+    (old,) = node.service.stored.all()
+    node.service.stored.remove(old)
+    assert old.id not in str(node.database.rows("SELECT * FROM schedule_runs"))
+    new = node.service.stored.add(replace(old, task=None))
+    assert new.id == old.id
+    end_run(node, old_run, "The price is 5.")
+    end_run(node, start_run(node), "The price is 5.")
+    assert texts(node) == ["The price is 5."] * 2
