@@ -17,14 +17,14 @@ def answer(task):
         akshi.notify("booked")
     return task.text if task.text == "hello" else task.ask("Go on?").text
 """
+AGENT = '[[agents]]\nname = "{}"\nsource = "../clerk.py"\ntier = 2\n'
 
 
 @pytest.fixture(scope="module")
 def node():
     with world.directory() as at:
         (at / "clerk.py").write_text(SOURCE)
-        agent = '[[agents]]\nname = "{}"\nsource = "../clerk.py"\ntier = 2\n'
-        node = world.node(at, "ann", "".join(map(agent.format, ("online", "offline"))))
+        node = world.node(at, "ann", "".join(map(AGENT.format, ("online", "offline", "edited"))))
         with world.running(node):
             node.wait_agents_ready()
             yield node
@@ -63,3 +63,15 @@ def test_agent_that_takes_the_name_on_a_stopped_node_inherits_no_task(node):
     node.start()
     assert node.process.client.ask("self/offline", "hello") == "hello"
     assert not any(node.process.client.task(task_id).info()["final"] for task_id in later)
+
+
+def test_added_agent_inherits_no_task_of_one_that_was_deleted_from_the_file(node):
+    ids = waiting(node, "edited")
+    node.process.stop()
+    config = node.home / "runtime.toml"
+    config.write_text(config.read_text().replace(AGENT.format("edited"), ""))
+    node.start()
+    (source := node.home.parent / "edited.py").write_text(SOURCE)
+    node.must("agents", "add", str(source), "--tier", "2")
+    assert outcomes(node, ids) == ["unknown", "failed"]
+    assert node.process.client.ask("self/edited", "hello") == "hello"

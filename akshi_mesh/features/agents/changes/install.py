@@ -452,6 +452,8 @@ def _switch(
     new = AgentVersion(spec.path, cid, spec.version, spec.description)
     change = VersionChange(new, back, deployer)
     section = node.written(name)
+    if not node.find(name):  # an agent of this name may have been deleted from runtime.toml by hand
+        node.on_loop(node.records.note_removed, name, had_cleanups=True)
     # Record the intent first, so that recovery after a crash ends on the old or the new version.
     node.on_loop(node.records.begin, name, change)
     try:

@@ -61,7 +61,9 @@ def remove(
         node.forget(name)
         if not node.is_running:
             node.on_loop(node.records.note_removed, name, had_cleanups=spec.is_own_python)
-        node.on_loop(node.records.forget_events, name)
+    else:  # it may have been deleted from runtime.toml by hand
+        node.on_loop(node.records.note_removed, name, had_cleanups=True)
+    node.on_loop(node.records.forget_events, name)
     if deployer:  # otherwise a deployer could fill the disk by cycling through agent names
         node.on_loop(node.records.forget_previous, name)
         PackageStore(node.home, name).prune(agent.path for agent in node.last_config().agents)

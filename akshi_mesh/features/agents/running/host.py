@@ -27,6 +27,7 @@ from akshi_mesh.features.agents.operations import HELD
 from akshi_mesh.features.agents.packages.files import AgentFiles
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.rights import ConfiguredAgents
+from akshi_mesh.features.agents.running import removed
 from akshi_mesh.features.agents.running.agent_log import AgentLog
 from akshi_mesh.features.agents.running.attempts import Attempts
 from akshi_mesh.features.agents.running.call_log import CallLog, CleanupAdapter, ParkingAdapter
@@ -578,6 +579,7 @@ class AgentHost:
         async with self._adding:
             if not self.zygote.is_running:  # no agent was configured
                 await self.start_zygote()
+            removed.end_tasks(self.node, self._records)
             self.node.add_agent(spec)
             await self.supervisor.add(spec)
             self.node.mesh.handle_task_event(AgentReady(spec.name))
