@@ -1,12 +1,15 @@
 """Issue and check the positions among a journal's changes of records, and list those changes."""
 
 import hashlib
+from typing import Final
 
 from sync.errors import UnknownPosition
 from sync.journal.feed import Position
 from sync.journal.tables.arrivals import RUN_BYTES
 from sync.record_tables import SALT_ROW
 from sync.records.index import RecordIndex
+
+RUNS_MAX: Final = 10_000  # for each journal; a node that starts every day needs 27 years for these
 
 
 def last_change(index: RecordIndex) -> int:
@@ -29,9 +32,24 @@ def issue_position(index: RecordIndex, run: bytes) -> Position:
         salt = database.value(sql, (index.journal, SALT_ROW)) or b""
         named = b"records" + run + salt + index.journal.encode()
         issuer = hashlib.sha256(named).digest()[:RUN_BYTES]
-        sql = "REPLACE INTO journal_record_runs VALUES (?, ?, ?)"
-        database.execute(sql, (index.journal, issuer, last))
+        _note_run(index, issuer, last)
     return Position(issuer, last)
+
+
+def _note_run(index: RecordIndex, run: bytes, last: int) -> None:
+    database = index.database
+    row = (index.journal, run, last)
+    database.execute(
+        "UPDATE journal_record_runs SET last = ?3 WHERE journal = ?1 AND run = ?2", row
+    )
+    if database.changes():
+        return
+    database.execute("INSERT INTO journal_record_runs VALUES (?, ?, ?)", row)
+    database.execute(
+        "DELETE FROM journal_record_runs WHERE journal = ?1 AND last > 0 AND last <= (SELECT last"
+        " FROM journal_record_runs WHERE journal = ?1 ORDER BY last DESC LIMIT 1 OFFSET ?2)",
+        (index.journal, RUNS_MAX),
+    )
 
 
 def check_position(index: RecordIndex, text: str) -> Position:

@@ -104,3 +104,11 @@ def test_task_that_a_restored_node_refuses_may_have_run() -> None:
 
     views = [ann.tasks.views.get(task_id) for task_id in (started, later)]
     assert [(view.is_ended, view.never_ran) for view in views] == [(True, False), (True, True)]
+
+
+def test_only_the_last_two_restores_are_remembered():
+    bob = Node("bob", Clock())
+    for restored_ms in (10, 20, 30, 40):
+        bob.store.running.hold_sent_before(restored_ms)
+    bob.store.running.undo_hold_sent_before()
+    assert bob.db.rows("SELECT restored_ms FROM tasks_restores") == [(30,)]

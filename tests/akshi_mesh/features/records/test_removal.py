@@ -7,6 +7,7 @@ from sync import record_tables
 from sync.clock import Moment
 from sync.errors import UnknownPosition
 from sync.journal.view import JournalView
+from sync.records import positions
 from tests.akshi_mesh.features.records.desk import Desk
 
 
@@ -56,3 +57,20 @@ async def test_rank_that_is_ahead_of_the_clock_is_kept(desk, autojump_clock):
     await desk.update("17", {"n": 1})
     await remove(desk, later_ms=-60_000)
     assert stored_ids(desk) == [("notes", "17")]
+
+
+async def test_positions_of_only_the_latest_runs_are_kept(desk, monkeypatch, autojump_clock):
+    monkeypatch.setattr(positions, "RUNS_MAX", 2)
+    await desk.update("old", {"n": 1})
+    await remove(desk)  # leaves a salt, which must stay
+    issued = []
+    for number in range(4):
+        await desk.update("new", {"n": number})
+        desk.journals.mesh.journals.store.arrivals.run = bytes([number]) * 16
+        issued.append((await desk.list_())["position"])
+    kept = desk.database.rows("SELECT last FROM journal_record_runs ORDER BY last")
+    assert len(kept) == 3
+    assert (record_tables.SALT_ROW,) in kept
+    assert len(await desk.changes(issued[2])) == 1
+    with pytest.raises(UnknownPosition):
+        await desk.changes(issued[1])
