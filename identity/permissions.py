@@ -35,16 +35,17 @@ from identity.keys import Did
 
 POSITION_ACTS: Final = ("upstream", "downstream")  # a peer's place in a journal's tree
 ACTS: Final = (
-    *("a2a", "journal", "keeper", "inference", "reader", "writers", "eraser"),
+    *("a2a", "journal", "keeper", "inference", "reader", "writers", "eraser", "destroyer"),
     *POSITION_ACTS,
 )
-SINGLE_ACTS: Final = ("eraser", *POSITION_ACTS)  # each is for one journal and one node
+SINGLE_ACTS: Final = ("eraser", "destroyer", *POSITION_ACTS)  # each for one journal and one node
 JOURNAL_ACTS: Final = ("journal", "reader")  # each lets a node sync a journal
 # Permissions that only the trust file can hold, and the commands that give them.
 _LOCAL_ACTS: Final = {
     "reader": "journal share --read-only",
     "writers": "journal accept --all-writers",
     "eraser": "trust add",
+    "destroyer": "trust add",
     "upstream": "journal accept",
     "downstream": "journal share",
 }
@@ -85,8 +86,9 @@ class Right:
     `act` is "a2a" (send tasks), "journal" (share a journal), "keeper" (also store a shared journal
     for a fleet's members), "reader" (only read a journal), "writers" (also relay anyone's entries),
     "eraser" (erase anyone's patches), "upstream" and "downstream" (be this node's neighbor in a
-    journal's tree) or "inference" (call models). Matching is case-sensitive, and the only wildcard
-    is `*`, for zero or more characters.
+    journal's tree), "destroyer" (as the upstream, destroy what this branch wrote, after the undo
+    time) or "inference" (call models). Matching is case-sensitive, and the only wildcard is `*`,
+    for zero or more characters.
 
     >>> Right.parse("a2a:read*").covers("a2a", "reader")
     True

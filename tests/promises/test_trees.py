@@ -19,7 +19,9 @@ def invite(parent: Node, child: Node, *options: str) -> None:
     rights = ("--allow", "journal:stock", "--read-only", "prices")
     made = parent.must("invite", "--name", child.name, *rights)
     joined = child.join(made.out.strip(), "--name", parent.name, *options)
-    assert f"'stock' follows {parent.name}" in joined.err, joined
+    assert f"'prices' and 'stock' follow {parent.name}" in joined.err, joined
+    assert joined.err.count("follow") == joined.err.count("journal read") == 1, joined
+    assert ("--keep-erased" in joined.err) == (not options), joined
 
 
 def stock(node: Node) -> dict:
@@ -154,14 +156,17 @@ def test_each_depot_gets_everything_back_from_a_stolen_top(monkeypatch):
             wait_stock(everything | {"n1": 2}, north)
 
 
-def test_with_consent_nothing_remains_after_the_bins_time():
+@pytest.mark.parametrize(
+    "options", [(), pytest.param(("--allow-erase",), marks=pytest.mark.slow("extended"))]
+)
+def test_on_a_new_link_nothing_remains_after_the_bins_time(options):
     with world.directory() as path:
         hq, north, n1 = nodes = [world.node(path, name) for name in ("hq", "north", "n1")]
         photo = new_photo(path / "photo.jpg")
         secret = photo.read_text()
         with world.running(*nodes):
-            invite(hq, north, "--allow-erase")
-            invite(north, n1, "--allow-erase")
+            invite(hq, north, *options)
+            invite(north, n1, *options)
             for node in nodes:
                 with (node.home / "runtime.toml").open("a") as config:
                     config.write('[[journals]]\nname = "stock"\nundo = "2s"\n')
@@ -184,7 +189,7 @@ def test_without_consent_the_author_keeps_a_hidden_copy_until_its_owner_erases_i
             return found | dict.fromkeys(report["confirmed"], "confirmed")
 
         with world.running(*nodes):
-            invite(hq, north)
+            invite(hq, north, "--keep-erased")
             north.must("records", "update", "stock", "L-17", f"who={secret}")
             wait_stock({"L-17": None}, hq)
             wait_until(lambda: states() == {"north": "hidden"}, "the report")

@@ -17,7 +17,7 @@ from akshi_mesh.cli.needs import Needs, needs_of, rights_of_own_device
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import AllowOption, CapOption, Session, command
 from akshi_mesh.commands.discovery.offer import offer_lan
-from akshi_mesh.commands.invite import consent, reachability
+from akshi_mesh.commands.invite import consent, journal_summary, reachability
 from akshi_mesh.config.time_text import from_now_ms
 from akshi_mesh.errors import OperatorError, Unreachable, UsageError
 from akshi_mesh.features.fleet.operations import LINE_PREFIX
@@ -49,6 +49,9 @@ RelaysWriters = Annotated[
 ]
 AllowErase = Annotated[
     bool, Option("--allow-erase", help="Let the inviter's erasures destroy this node's entries.")
+]
+KeepErased = Annotated[
+    bool, Option("--keep-erased", help="Let the inviter's erasures only hide this node's entries.")
 ]
 Equal = Annotated[
     bool, Option("--equal", help="Link as equals: neither node decides for the other's journals.")
@@ -244,6 +247,7 @@ def join(
     all_writers: AllWriters = False,
     files: FetchedFiles = None,
     allow_erase: AllowErase = False,
+    keep_erased: KeepErased = False,
     equal: Equal = False,
     own_writers: OwnWriters = False,
     inherit: Annotated[bool, INHERIT] = False,
@@ -259,15 +263,13 @@ def join(
     """
     line = _read_invitation(typed)
     for_journals = {"--allow-erase": allow_erase, "--files": files, "--own-writers": own_writers}
+    for_journals["--keep-erased"] = keep_erased
     _check_kind(line, reachable=reachable, flags=[key for key, on in for_journals.items() if on])
     if bare_code(line).startswith(LINE_PREFIX):
         from akshi_mesh.commands.fleet.commands import join as join_fleet
 
         join_fleet(session, line, name, accept, start)
-        if anywhere:
-            output.note("--anywhere has no effect, since a fleet uses no iroh relay")
-        if all_writers:
-            output.note("--all-writers has no effect, since a fleet's keepers relay its journals")
+        _note_unused_in_fleet(anywhere=anywhere, all_writers=all_writers)
         if lan:
             offer_lan(session, is_agreed=lan)
         return
@@ -285,9 +287,16 @@ def join(
         raise UsageError(
             "--start needs a fleet invitation, and --accept needs a fleet or device invitation"
         )
-    options = {"all_writers": all_writers, "files": files, "allow_erase": allow_erase}
-    options |= {"equal": equal, "own_writers": own_writers, "inherit": inherit}
+    options = {"all_writers": all_writers, "files": files, "inherit": inherit, "equal": equal}
+    options |= {"allow_erase": allow_erase, "keep_erased": keep_erased, "own_writers": own_writers}
     _join_node(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan, options=options)
+
+
+def _note_unused_in_fleet(*, anywhere: bool, all_writers: bool) -> None:
+    if anywhere:
+        output.note("--anywhere has no effect, since a fleet uses no iroh relay")
+    if all_writers:
+        output.note("--all-writers has no effect, since a fleet's keepers relay its journals")
 
 
 def _check_kind(line: str, *, reachable: bool, flags: Sequence[str]) -> None:
@@ -368,11 +377,7 @@ def _join_node(
         *_broker_lines(joined),
     ]
     session.answer(joined, text=text)
-    for journal in joined.follows:
-        output.note(
-            f"{journal!r} follows {joined.name or joined.did}, which can erase its records and "
-            "remove its writers; for a link between equals, use --equal"
-        )
+    journal_summary.print_consent(joined)
     for note in joined.notes:
         output.note(note)
     is_own = "a2a:*" in joined.may  # the only sign of an own-device invitation
@@ -450,6 +455,7 @@ def _print_next_steps(session: Session, joined: Joined) -> None:
     for error in joined.relay_errors:
         output.note(error)
     typed = _typed_agents(session, joined)
+    journals = []
     for right in joined.may:
         act, _, target = right.partition(":")
         if "*" in target or act == "writers":
@@ -465,21 +471,9 @@ def _print_next_steps(session: Session, joined: Joined) -> None:
         elif act == "inference":
             model = shlex.quote(f"{joined.name or joined.did}/{target}")
             output.hint(f"akshi-node models add {model}")
-        elif target in joined.upstreams:
-            _print_choices(target, joined)
-        elif target in joined.unshared:
-            output.note(f"the journal {target!r} is private, so it does not sync; to share it:")
-            output.hint(f"akshi-node journal share {target} --with {joined.name or joined.did}")
         else:
-            output.hint(f"akshi-node journal read {target}")
-
-
-def _print_choices(journal: str, joined: Joined) -> None:
-    inviter = joined.name or joined.did
-    upstream = joined.upstreams[journal]
-    output.note(f"{journal!r} already follows {upstream}, so it does not sync with {inviter}")
-    output.hint(f"to sync as equals: akshi-node journal share {journal} --with {inviter}")
-    output.note(f"to move it for good, join {inviter} from a new home")
+            journals.append(target)
+    journal_summary.print_next_steps(joined, journals)
 
 
 def _rights(rights: Sequence[str]) -> str:

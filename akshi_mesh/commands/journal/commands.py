@@ -276,6 +276,9 @@ def accept(
         Literal["all", "on-demand"] | None,
         Option(help="Fetch all of its files, or only those that are opened."),
     ] = None,
+    keep_erased: Annotated[
+        bool, Option("--keep-erased", help="Let its erasures only hide this node's entries.")
+    ] = False,
     yes: Annotated[bool, Option("--yes", help="Do not ask about its earlier erasures.")] = False,
 ) -> None:
     """Accept a journal that a peer offers, and share it in return.
@@ -298,6 +301,7 @@ def accept(
         all_writers=all_writers,
         files=files,
         old_rulings=review["rulings"] if review else 0,
+        keep_erased=keep_erased,
     )
     _show_shared(session, shared, {})
 

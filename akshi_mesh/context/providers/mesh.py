@@ -195,10 +195,13 @@ class JournalProvider(Protocol):
     def open_offers(self, peer: bytes) -> list[str]:
         """Return the journals that `peer` offers, without those that the owner has declined."""
 
-    def adopt_terms(self, journal: str, peer: bytes, *, follows: bool, own_writers: bool) -> str:
+    def adopt_terms(
+        self, journal: str, peer: bytes, *, follows: bool, own_writers: bool, keep_erased: bool
+    ) -> str:
         """Take what `peer` offers for a newly shared `journal`. Return a note, or "".
 
-        With `follows`, the peer becomes the upstream if it offers that.
+        With `follows`, the peer becomes the upstream if it offers that. It then also gets
+        `destroyer:NAME`, unless `keep_erased` is set.
         """
 
     def is_removed(self, node: bytes) -> bool:

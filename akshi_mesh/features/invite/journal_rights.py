@@ -5,7 +5,7 @@ grant, and the joining node learns them from the first `Names` message on the ne
 where the inviter offers to be the upstream.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -89,6 +89,7 @@ class JoinChoices(NamedTuple):
     journals: Sequence[str] = ()
     equal: bool = False
     own_writers: bool = False
+    keep_erased: bool = False
 
 
 class LearnedRights(NamedTuple):
@@ -97,6 +98,14 @@ class LearnedRights(NamedTuple):
     may: tuple[str, ...]
     notes: tuple[str, ...] = ()
     follows: tuple[str, ...] = ()
+
+
+def _summarized(notes: Mapping[str, str]) -> tuple[str, ...]:
+    """Merge the journals' notes, which differ only in the journal's name."""
+    if len(notes) < 2:
+        return tuple(notes.values())
+    first, *others = notes
+    return (notes[first], f"the same applies to {', '.join(map(repr, others))}")
 
 
 class JoinedJournals:
@@ -132,10 +141,15 @@ class JoinedJournals:
         ]
         may += [Right("writers", journal) for journal in named if journal in link.sends_all]
         choices = self._unsettled.pop(invitation, JoinChoices())
-        adopt = partial(self._node.journal.adopt_terms, own_writers=choices.own_writers)
-        notes = [adopt(journal, peer, follows=not choices.equal) for journal in choices.journals]
+        adopt = partial(
+            self._node.journal.adopt_terms,
+            follows=not choices.equal,
+            own_writers=choices.own_writers,
+            keep_erased=choices.keep_erased,
+        )
+        notes = {name: note for name in choices.journals if (note := adopt(name, peer))}
         follows = [name for name in named if self._node.trust.store.upstream_of(name) == peer]
-        return LearnedRights(tuple(map(str, may)), tuple(filter(None, notes)), tuple(follows))
+        return LearnedRights(tuple(map(str, may)), _summarized(notes), tuple(follows))
 
     async def _settled_link(self, peer: bytes, journals: Sequence[str]) -> JournalLink | None:
         """Return the link to `peer` once it has the terms that followed the join, or None."""

@@ -61,6 +61,7 @@ class Joined:
         membership: a message about the device group that this node joined, or empty.
         notes: what else the owner should know, such as a changed setting or a blocked device.
         follows: the journals whose upstream is the other node.
+        destroys: those of them in which its erasures destroy this node's entries after `undo`.
         upstreams: for each journal in `unshared` that already has an upstream, that node's name.
     """
 
@@ -77,6 +78,7 @@ class Joined:
     notes: tuple[str, ...] = ()
     follows: tuple[str, ...] = ()
     upstreams: dict[str, str] = field(default_factory=dict, hash=False)
+    destroys: tuple[str, ...] = ()
 
 
 operations = Operations("invite")
@@ -145,6 +147,7 @@ async def join(
     all_writers: bool = False,
     files: Literal["all", "on-demand"] | None = None,
     allow_erase: bool = False,
+    keep_erased: bool = False,
     equal: bool = False,
     own_writers: bool = False,
     inherit: bool = False,
@@ -155,8 +158,9 @@ async def join(
     consent to join a device group, whose members get full access to this node. With `all_writers`,
     this node stores the entries that the inviter sends in its journals, whoever wrote them.
     `files` becomes the setting of those journals, and `allow_erase` gives the inviter `eraser:`.
-    The inviter becomes the upstream of each new journal, unless either side sets `equal`. With
-    `own_writers`, this node does not store the entries of the tree's other nodes.
+    The inviter becomes the upstream of each new journal, unless either side sets `equal`, and gets
+    `destroyer:` for it, unless `keep_erased` is set. With `own_writers`, this node does not store
+    the entries of the tree's other nodes.
     """
     return await invite.join(
         line,
@@ -167,6 +171,7 @@ async def join(
         all_writers=all_writers,
         files=files,
         allow_erase=allow_erase,
+        keep_erased=keep_erased,
         equal=equal,
         own_writers=own_writers,
         inherit=inherit,

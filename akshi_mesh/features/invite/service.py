@@ -385,6 +385,7 @@ class InviteService:
         all_writers: bool = False,
         files: str | None = None,
         allow_erase: bool = False,
+        keep_erased: bool = False,
         equal: bool = False,
         own_writers: bool = False,
         inherit: bool = False,
@@ -407,9 +408,13 @@ class InviteService:
         known = store.get(peer)
         shared = known.rights if known else frozenset()
         exact = _exact_journals(invitation, own_writers=own_writers, all_writers=all_writers)
+        if allow_erase and keep_erased:
+            raise BadRequest(
+                "--allow-erase contradicts --keep-erased", hint="pass only one of them"
+            )
         journals = [right for right in exact if right in shared or self.may_share(right.glob)]
         new = [right.glob for right in journals if right not in shared]
-        choices = JoinChoices(new, equal or bool(invitation.group), own_writers)
+        choices = JoinChoices(new, equal or bool(invitation.group), own_writers, keep_erased)
         journals += _extra_rights("writers", exact, "accept all writers") if all_writers else ()
         journals += _extra_rights("eraser", exact, "allow erasing") if allow_erase else ()
         # A dry run: refuse a bad name or right before the invitation is used up.
@@ -430,24 +435,46 @@ class InviteService:
         joined = GroupJoined("")
         if invitation.group:
             joined = await self.providers.devices.join(peer, invitation.group)
-        trusted = self.trust.store.get(peer)
-        unshared = [right.glob for right in exact if right not in journals]
+        if keep_erased:
+            self._withdraw_consent(peer, exact)
         if self.ways:  # otherwise a broken relay would go unnoticed until it is needed
             await self.ways.wait_for_attempt(brokers)
-        return Joined(
-            str(Did(peer)),
-            trusted.petname if trusted else None,
-            address or answered_at,
-            may=learned.may,
-            allow=allow,
-            unshared=tuple(unshared),
+        unshared = [right.glob for right in exact if right not in journals]
+        return replace(
+            self._joined(peer, address or answered_at, allow, learned, unshared),
             brokers=tuple(map(str, brokers)),
             relays_left_out=tuple(map(str, left_out)),
             relay_errors=self.ways.relay_errors(brokers) if self.ways else (),
             membership=joined.message,
             notes=(*learned.notes, *joined.notes),
+        )
+
+    def _withdraw_consent(self, peer: bytes, journals: Sequence[Right]) -> None:
+        """Apply `--keep-erased` to an earlier join, whose output told the owner of that option."""
+        for right in journals:
+            if self.trust.covers(peer, "destroyer", right.glob):
+                self.trust.remove_right(str(Did(peer)), f"destroyer:{right.glob}")
+
+    def _joined(
+        self,
+        peer: bytes,
+        address: str,
+        allow: tuple[str, ...],
+        learned: LearnedRights,
+        unshared: Sequence[str],
+    ) -> Joined:
+        trusted = self.trust.store.get(peer)
+        destroys = (name for name in learned.follows if self.trust.covers(peer, "destroyer", name))
+        return Joined(
+            str(Did(peer)),
+            trusted.petname if trusted else None,
+            address,
+            may=learned.may,
+            allow=allow,
+            unshared=tuple(unshared),
             follows=learned.follows,
-            upstreams=_upstream_names(store, unshared),
+            upstreams=_upstream_names(self.trust.store, unshared),
+            destroys=tuple(destroys),
         )
 
     async def _trust_inviter(

@@ -212,8 +212,12 @@ class JournalService:
     def open_offers(self, peer: bytes) -> list[str]:
         return self.sharing.open_offers(peer)
 
-    def adopt_terms(self, journal: str, peer: bytes, *, follows: bool, own_writers: bool) -> str:
-        return self.sharing.adopt_terms(journal, peer, follows=follows, own_writers=own_writers)
+    def adopt_terms(
+        self, journal: str, peer: bytes, *, follows: bool, own_writers: bool, keep_erased: bool
+    ) -> str:
+        return self.sharing.adopt_terms(
+            journal, peer, follows=follows, own_writers=own_writers, keep_erased=keep_erased
+        )
 
     def shares(self) -> dict[str, list[JournalShare]]:
         return shares_by_journal(

@@ -19,6 +19,7 @@ from identity.keys import Did
 from identity.permissions import JOURNAL_ACTS, POSITION_ACTS
 from identity.trust import Fleet, Right, check_tags
 from sync.journal.entry import check_name
+from sync.journal.erasures import DAILY_MAX
 from sync.journal.terms import Mark
 from sync.journal.view import JournalView
 from sync.storage.database import Database
@@ -191,13 +192,14 @@ class JournalSharing:
         all_writers: bool = False,
         files: str | None = None,
         old_rulings: int = 0,
+        keep_erased: bool = False,
     ) -> SharedJournal:
         """Accept the offer from the peer `who` to share `journal` in both directions.
 
         `files` and a false `index` become the journal's settings before any entry arrives.
         `all_writers` lets the peer relay anyone's entries, even if the journal is already shared.
         If the peer offers to be the upstream, `old_rulings` is how many of its earlier rulings the
-        owner has agreed to.
+        owner has agreed to, and `keep_erased` withholds `destroyer:NAME`.
 
         Raises:
             NotFound: no matching offer from a connected peer exists.
@@ -233,7 +235,11 @@ class JournalSharing:
             await self.write_settings(journal, settings)
             # Check again after the wait.
             return await self.accept(
-                journal, str(Did(peer)), all_writers=all_writers, old_rulings=old_rulings
+                journal,
+                str(Did(peer)),
+                all_writers=all_writers,
+                old_rulings=old_rulings,
+                keep_erased=keep_erased,
             )
         if is_offer:
             self.share(journal, str(Did(peer)), leads=False)
@@ -242,12 +248,24 @@ class JournalSharing:
             with self.mesh.transaction():  # this ends `journal acknowledge --other-writers`
                 engine.store.differences.set_own_writers_only(journal, is_set=False)
                 self.mesh.after_commit(engine.update_terms())
-        follows = self.positions.may_follow(journal, peer)
-        notes = [self.adopt_terms(journal, peer, follows=follows, own_writers=False)]
-        if follows:
-            notes.insert(0, f"{journal!r} follows {name}, {UPSTREAM_MAY}")
-        note = "; ".join(filter(None, notes))
+        note = self._accept_terms(journal, peer, keep_erased=keep_erased)
         return replace(self._shared(journal, peer), all_writers=all_writers, note=note)
+
+    def _accept_terms(self, journal: str, peer: bytes, *, keep_erased: bool) -> str:
+        """Adopt the terms of `peer`, and return what the owner has thereby consented to."""
+        name = self.trust.name_of(peer)
+        follows = self.positions.may_follow(journal, peer)
+        notes = [f"{journal!r} follows {name}, {UPSTREAM_MAY}"] if follows else []
+        if follows and not keep_erased:
+            notes.append(
+                "its erasures also destroy this node's own entries after the undo time, for at "
+                f"most {DAILY_MAX} records a day; to decline: akshi-node trust remove {name} "
+                f"--right destroyer:{journal}"
+            )
+        note = self.adopt_terms(
+            journal, peer, follows=follows, own_writers=False, keep_erased=keep_erased
+        )
+        return "; ".join(filter(None, [*notes, note]))
 
     def offers(self, peer: bytes) -> list[JournalOffer]:
         """Return what `peer` offers, including the declined offers."""
@@ -306,7 +324,9 @@ class JournalSharing:
             return 0
         return len(waiting_rulings(self.mesh.journals, journal, peer))
 
-    def adopt_terms(self, journal: str, peer: bytes, *, follows: bool, own_writers: bool) -> str:
+    def adopt_terms(
+        self, journal: str, peer: bytes, *, follows: bool, own_writers: bool, keep_erased: bool
+    ) -> str:
         """See `JournalProvider`."""
         engine = self.mesh.journals
         if Mark.READ_ONLY in self.positions.marks(journal, peer):
@@ -317,6 +337,11 @@ class JournalSharing:
             with self.mesh.transaction():
                 engine.store.differences.set_own_writers_only(journal, is_set=True)
                 self.mesh.after_commit(engine.update_terms())
+        consent = Right("destroyer", journal)
+        if keep_erased and self.trust.covers(peer, consent.act, journal):
+            self.trust.replace(self.trust.store.without_right(peer, consent))
+        if follows and not keep_erased:
+            give_right(self.trust, peer, consent)
         if follows:
             give_right(self.trust, peer, Right("upstream", journal))
         if own_writers or not is_thin:
@@ -342,7 +367,7 @@ class JournalSharing:
         """
         peer = None if self.trust.store.find_fleet(who) else self.trust.find(who)
         entry = self.trust.store.get(peer) if peer else None
-        acts = ("writers", "eraser", *JOURNAL_ACTS, *POSITION_ACTS)
+        acts = ("writers", "eraser", "destroyer", *JOURNAL_ACTS, *POSITION_ACTS)
         held = [act for act in acts if entry and Right(act, journal) in entry.rights]
         is_device = (
             entry is not None

@@ -64,6 +64,7 @@ class PeerPolicy:
         peers = frozenset(
             entry.public_key for entry in store if self._is_permitted(entry.public_key, journal)
         )
+        above = store.get(upstream) if upstream else None
         return TreeLinks(
             upstream,
             downstreams,
@@ -71,6 +72,7 @@ class PeerPolicy:
             erasers=frozenset(peer for peer in peers if self.is_eraser(journal, peer)),
             names={key: store.name_of(key) or "" for key in filter(None, (upstream, *downstreams))},
             undo_ms=self._undo_ms.get(journal, UNDO_MS_DEFAULT),
+            may_upstream_destroy=bool(above and above.covers("destroyer", journal)),
         )
 
     def share(self, journals: Iterable[JournalConfig]) -> None:

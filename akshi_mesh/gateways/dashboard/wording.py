@@ -77,6 +77,8 @@ def right(text: str) -> str:
             return "read any journal" if glob == "*" else f"read the journal {glob}"
         case "eraser":
             return f"erase anyone's records in the journal {glob}"
+        case "destroyer":
+            return f"destroy this node's entries in the journal {glob}, after the undo time"
         case "upstream":
             return f"erase records and remove writers in the journal {glob}"
         case "downstream":

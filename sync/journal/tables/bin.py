@@ -34,6 +34,10 @@ class BinTable:
         data: bytes | None = self._db.value(sql, place)
         return data
 
+    def is_timed(self, place: EntryPlace) -> bool:
+        sql = "SELECT since_ms NOT NULL FROM tree_bin WHERE log = ? AND seq = ?"
+        return bool(self._db.value(sql, place))
+
     def put(self, row: Binned, data: bytes) -> None:
         """Add an entry, or update why it is hidden. Its time in the bin does not start again."""
         self._db.execute(

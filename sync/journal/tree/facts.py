@@ -139,6 +139,8 @@ class StoredFacts:
         links = self._links
         branches = self.nodes.branches(signer, links)
         is_signer_below = bool(branches) or self.nodes.was_below(signer, links)
+        upstream = links.upstream if links.may_upstream_destroy else None
+        destroyers = (upstream, *self.nodes.inviters(upstream)) if upstream else ()
         return Sides(
             signer,
             self.me,
@@ -147,6 +149,7 @@ class StoredFacts:
             is_same_branch=bool(branches & self.nodes.branches(author_node, links)),
             is_author_above=self.nodes.is_above(author_node, links),
             has_consent=links.upstream in links.erasers,
+            has_limited_consent=signer in destroyers,
         )
 
 

@@ -5,7 +5,7 @@ other code sees an ordinary erased entry. The row's `source` is the log of the e
 The entry is hidden while it has such a row, and `_settle` acts whenever one comes or goes.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -44,10 +44,12 @@ class Hiding:
     Attributes:
         changed: The journals in which entries were hidden, returned or destroyed. The caller
             clears it.
+        on_branch_erased: See `JournalTrees`.
     """
 
     erasures: JournalErasures
     clock: Callable[[], tuple[int, int]]
+    on_branch_erased: Callable[[str, bytes, bool], None]
     changed: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
@@ -237,7 +239,8 @@ class Hiding:
         cutter = facts.state.standing.decider(self._keys(log), place, wall_of(time))
         decider = reasons[0].signer if reasons else cutter or facts.me
         sides = [facts.sides(reason.signer, target.node) for reason in reasons]
-        is_timed = Fate.AFTER_UNDO in map(fate_of, sides)
+        fates = dict(zip(reasons, map(fate_of, sides), strict=True))
+        is_timed = self._grant_timer(facts.journal, place, target, fates)
         since_ms = self.clock()[1] if is_timed else None
         for reason in () if is_timed else reasons:
             self.timed.note_untimed(reason.place)
@@ -246,17 +249,35 @@ class Hiding:
         self._store.files.report(place)
         self.write_history(log, place.seq, data, decider, is_cut=not reasons)
         for reason, side in zip(reasons, sides, strict=True):
-            if is_destroyed_at_once(side, target) and self._use_allowance(reason, target):
+            is_at_once = is_destroyed_at_once(side, target)
+            if is_at_once and self._use_allowance(facts.journal, reason, target):
                 self.destroy(facts.journal, [place])
                 return
 
-    def _use_allowance(self, reason: _Reason, target: Target) -> bool:
+    def _grant_timer(
+        self, journal: str, place: EntryPlace, target: Target, fates: Mapping[_Reason, Fate]
+    ) -> bool:
+        """Return whether the undo time destroys a copy, which may use up a signer's allowance."""
+        if Fate.AFTER_UNDO in fates.values():
+            return True
+        limited = [reason for reason, fate in fates.items() if fate is Fate.AFTER_UNDO_WITHIN_LIMIT]
+        if limited and self._store.bin.is_timed(place):
+            return True  # an erasure is revisited whenever a cut changes, but counts only once
+        for reason in limited:
+            is_allowed = self._use_allowance(journal, reason, target)
+            self.on_branch_erased(journal, reason.signer, is_allowed)
+            if is_allowed:
+                return True
+        return False
+
+    def _use_allowance(self, journal: str, reason: _Reason, target: Target) -> bool:
         """Count an erasure toward its signer's daily limit, in which a record counts once."""
         now_ms = self.clock()[0]
         since = (reason.signer, now_ms - DAY_MS)
         today = "FROM tree_rulings WHERE signer = ? AND destroyed_ms > ?"
         record_id = reason.record if reason.record == target.record else ""
-        if record_id and self._db.value(f"SELECT 1 {today} AND tag = ?", (*since, record_id)):
+        is_counted = f"SELECT 1 {today} AND +journal = ? AND tag = ?"
+        if record_id and self._db.value(is_counted, (*since, journal, record_id)):
             return True
         if self._db.value(f"SELECT count(*) {today}", since) >= DAILY_MAX:
             return False

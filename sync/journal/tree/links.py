@@ -28,6 +28,8 @@ class TreeLinks:
             and below, and a downstream may erase whole records.
         names: This node's names for its upstream and downstreams.
         undo_ms: How long the bin keeps an erased entry, or None to keep it forever.
+        may_upstream_destroy: The upstream has `destroyer:NAME`. Erasures from above then destroy
+            what was written here and below, after `undo_ms` and within the daily limit.
     """
 
     upstream: bytes | None = None
@@ -36,6 +38,7 @@ class TreeLinks:
     erasers: frozenset[bytes] = frozenset()
     names: Mapping[bytes, str] = field(default_factory=dict)
     undo_ms: int | None = UNDO_MS_DEFAULT
+    may_upstream_destroy: bool = False
 
     @property
     def is_tree(self) -> bool:

@@ -164,6 +164,7 @@ class Fate(Enum):
 
     BY_OWNER = auto()  # only once this node's owner erases it too, or `keep` removes it
     AFTER_UNDO = auto()
+    AFTER_UNDO_WITHIN_LIMIT = auto()  # beyond its signer's daily limit, it is BY_OWNER
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +179,9 @@ class Sides:
         is_same_branch: The author is behind that same downstream.
         is_author_above: The entry is neither from this node, nor from below, nor from an equal.
         has_consent: The upstream has `eraser:NAME`, from `--allow-erase`.
+        has_limited_consent: The upstream has `destroyer:NAME`, and the signer is that node or one
+            of its inviters. An upstream can give its word for any key, so a daily limit for every
+            signer that it names would be no limit.
     """
 
     signer: bytes
@@ -187,14 +191,15 @@ class Sides:
     is_same_branch: bool
     is_author_above: bool
     has_consent: bool
+    has_limited_consent: bool
 
 
 def fate_of(sides: Sides) -> Fate:
     if sides.is_signer_below:
-        may_destroy = sides.is_same_branch
-    else:
-        may_destroy = sides.signer == sides.me or sides.is_author_above or sides.has_consent
-    return Fate.AFTER_UNDO if may_destroy else Fate.BY_OWNER
+        return Fate.AFTER_UNDO if sides.is_same_branch else Fate.BY_OWNER
+    if sides.signer == sides.me or sides.is_author_above or sides.has_consent:
+        return Fate.AFTER_UNDO
+    return Fate.AFTER_UNDO_WITHIN_LIMIT if sides.has_limited_consent else Fate.BY_OWNER
 
 
 def is_destroyed_at_once(sides: Sides, target: Target) -> bool:

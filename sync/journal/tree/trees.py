@@ -12,6 +12,7 @@ from typing import Final
 
 from sync.clock import Moment
 from sync.errors import JournalError
+from sync.hook import Hook
 from sync.journal.entry import ERASURES, Entry, EntryPlace, LogName, base_journal, is_erasures
 from sync.journal.erasures import JournalErasures
 from sync.journal.messages import Forecast, Policy
@@ -44,6 +45,7 @@ from sync.journal.unsynced import UnsyncedEntries
 # Appends texts to this node's erasure log of a journal, signs them, and returns their places.
 Sign = Callable[[str, Sequence[str]], list[EntryPlace]]
 COMMAND_STEPS: Final = 16  # taken at once for the owner, so that a small removal shows at once
+LIMITED: Final = b"limited"  # follows the key in a stored consent that is only `destroyer:NAME`
 WAITING_MAX: Final = 10_000  # rulings that the owner can review and adopt at a time
 
 
@@ -55,6 +57,8 @@ class JournalTrees:
         is_due: `step` has work.
         expires_at: The monotonic time at which `step` must age the bin.
         is_policy_stale: The answers of `policy` have changed. The engine resets this.
+        on_branch_erased: Called when an erasure under `destroyer:NAME` hides an entry, with the
+            journal, the signer, and whether it was within the daily limit.
     """
 
     def __init__(self, store: JournalStore, policy: Policy, me: bytes, now: Moment) -> None:
@@ -74,13 +78,16 @@ class JournalTrees:
         self.is_due = False
         self.expires_at = math.inf
         self.is_policy_stale = False
+        self.on_branch_erased: Hook[[str, bytes, bool], None] = Hook(lambda *_event: None)
         self._db.after_rollback.append(self._forget)
 
     def attach(self, erasures: JournalErasures, sign: Sign) -> None:
         """Connect the parts of the engine that need `policy` to be built."""
         self._erasures = erasures
         self._sign = sign
-        self._hiding = Hiding(erasures, lambda: (self.now.wall_ms, self._running_ms()))
+        self._hiding = Hiding(
+            erasures, lambda: (self.now.wall_ms, self._running_ms()), self.on_branch_erased
+        )
         self._adoption = Adoption(self._store, self._hiding, self._on_standing)
         erasures.before_apply.fill(self._before_erasure)
 
@@ -170,6 +177,8 @@ class JournalTrees:
         described = repr([links.upstream, state.is_read_only, *map(sorted, groups)])
         digest = hashlib.sha256(described.encode()).digest()
         consent = links.upstream if links.upstream in links.erasers else b""
+        if links.upstream and links.may_upstream_destroy and not consent:
+            consent = links.upstream + LIMITED
         sql = "SELECT links, consent FROM tree_journals WHERE journal = ?"
         stored = self._db.row(sql, (journal,))
         if stored == (digest, consent):

@@ -186,6 +186,7 @@ FROM_ABOVE = Sides(
     is_same_branch=False,
     is_author_above=False,
     has_consent=False,
+    has_limited_consent=False,
 )
 FROM_BELOW = replace(FROM_ABOVE, signer=DEPOT, is_signer_below=True)
 
@@ -196,6 +197,9 @@ FROM_BELOW = replace(FROM_ABOVE, signer=DEPOT, is_signer_below=True)
         (FROM_ABOVE, Fate.BY_OWNER),
         (replace(FROM_ABOVE, has_consent=True), Fate.AFTER_UNDO),
         (replace(FROM_ABOVE, is_author_above=True), Fate.AFTER_UNDO),
+        (replace(FROM_ABOVE, has_limited_consent=True), Fate.AFTER_UNDO_WITHIN_LIMIT),
+        (replace(FROM_ABOVE, has_limited_consent=True, is_author_above=True), Fate.AFTER_UNDO),
+        (replace(FROM_BELOW, has_limited_consent=True), Fate.BY_OWNER),
         (replace(FROM_ABOVE, signer=ME), Fate.AFTER_UNDO),
         (replace(FROM_BELOW, is_same_branch=True), Fate.AFTER_UNDO),
         (replace(FROM_BELOW, has_consent=True, is_author_above=True), Fate.BY_OWNER),
@@ -413,4 +417,5 @@ def test_a_tree_never_overrides_the_owners_refusal():
 def test_links_know_their_neighbors():
     top = replace(LINKS, upstream=None)
     assert (LINKS.neighbors, top.neighbors) == ({TOP, DEPOT}, {DEPOT})
+    assert not top.may_upstream_destroy
     assert [links.is_tree for links in (top, TreeLinks(TOP), TreeLinks())] == [True, True, False]

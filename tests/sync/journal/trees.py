@@ -22,9 +22,14 @@ class SitePolicy(OpenPolicy):
     readers: set[bytes] = field(default_factory=set)
     erasers: set[bytes] = field(default_factory=set)
     undo_ms: int | None = UNDO_MS_DEFAULT
+    may_upstream_destroy: bool = False
+    private: dict[str, set[bytes]] = field(default_factory=dict)  # journals, and their only peers
+
+    def mesh_journals(self):
+        return {*self.names, *self.private}
 
     def may_sync(self, peer, journal):
-        return peer in self.peers
+        return peer in (self.peers if journal in self.names else self.private.get(journal, ()))
 
     def author_admitted(self, journal, node):
         return node in self.peers and node not in self.readers
@@ -33,8 +38,10 @@ class SitePolicy(OpenPolicy):
         return node in self.readers
 
     def links(self, journal):
-        sets = map(frozenset, (self.downstreams, self.peers, self.erasers))
-        return TreeLinks(self.upstream, *sets, dict(self.peers), self.undo_ms)
+        hidden = {peer for peer in self.peers if not self.may_sync(peer, journal)}
+        upstream = None if self.upstream in hidden else self.upstream
+        sets = (frozenset(keys) - hidden for keys in (self.downstreams, self.peers, self.erasers))
+        return TreeLinks(upstream, *sets, dict(self.peers), self.undo_ms, self.may_upstream_destroy)
 
 
 class Tree(ErasingMesh):
@@ -88,17 +95,17 @@ class Tree(ErasingMesh):
             self.perform(node, call(node.engine))
         self.settle(seconds)
 
-    def add(self, node, text, *, record=None):
+    def add(self, node, text, *, record=None, journal="notes"):
         """Write a plain entry or a patch, and return its place."""
         mark = "" if record is None else PATCH_MARK
         engine = node.engine
         with node.database.transaction():
             engine.append(
-                "notes", node.id, tag=record or "", text=text, originator=mark, now=self.now
+                journal, node.id, tag=record or "", text=text, originator=mark, now=self.now
             )
             self.perform(node, engine.flush(self.now))
         self.settle(2)
-        return engine.last_places("notes", node.id, 1)[0]
+        return engine.last_places(journal, node.id, 1)[0]
 
     def moment(self):
         """Return a time that lies between all earlier and all later events."""

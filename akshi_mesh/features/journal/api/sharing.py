@@ -133,14 +133,22 @@ async def accept(
     all_writers: bool = False,
     files: Literal["all", "on-demand"] | None = None,
     old_rulings: int = 0,
+    keep_erased: bool = False,
 ) -> SharedJournal:
     """Accept a journal that a peer offers, and share it in return.
 
     If this node's inviter offers it, the journal follows that node. The call then fails if that
-    node has more than `old_rulings` earlier rulings; see `review_upstream`.
+    node has more than `old_rulings` earlier rulings; see `review_upstream`. With `keep_erased`, its
+    erasures only hide this node's entries.
     """
     return await journals.sharing.accept(
-        journal, peer, index=index, all_writers=all_writers, files=files, old_rulings=old_rulings
+        journal,
+        peer,
+        index=index,
+        all_writers=all_writers,
+        files=files,
+        old_rulings=old_rulings,
+        keep_erased=keep_erased,
     )
 
 
