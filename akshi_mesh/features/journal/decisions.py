@@ -51,7 +51,7 @@ class DifferenceDecisions:
         """
         engine = self.mesh.journals
         peer = self.trust.find(source)
-        author = JournalNode(journal, self._find_author(who))
+        author = JournalNode(journal, self.gaps.differences.find_author(who))
         peer_name = self.trust.name_of(peer)
         author_name = self.gaps.differences.name_of(author.node)
         if engine.remedies.is_reader(author):
@@ -73,18 +73,6 @@ class DifferenceDecisions:
         outcome = await self._wait(peer, author, before + count)
         fetched = max(0, self._stored(author) - before)
         return RefetchedAuthor(journal, author_name, peer_name, count, fetched, outcome)
-
-    def _find_author(self, who: str) -> bytes:
-        if who == "self":
-            return self.mesh.me
-        try:
-            return self.trust.find(who)
-        except NotFound:
-            former = [key for key, name in self.trust.former_devices().items() if name == who]
-            if len(former) == 1:
-                return former[0]
-            why = f"no node is named {who[:64]!r}; a removed or revoked node needs its DID"
-            raise NotFound(why, hint="akshi-node peers") from None
 
     def _permit(self, peer: bytes, author: JournalNode, count: int) -> None:
         engine = self.mesh.journals

@@ -10,10 +10,12 @@ condition under which the owner should follow it.
 
 import shlex
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from typing import Final, NamedTuple, assert_never
 
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.shapes import PeerGap
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.notes import SHOWN_MAX, open_forks
@@ -172,7 +174,34 @@ class DifferenceReports:
     def name_of(self, node: bytes) -> str:
         if node == self.engine.erasures.me:
             return "this node"
-        return name_in_trees(self.database, self.trust.name_of(node), node)
+        name = name_in_trees(self.database, self.trust.name_of(node), node)
+        return (name.startswith("did:") and self.trust.former_peers().get(node)) or name
+
+    def find_author(self, who: str) -> bytes:
+        """Resolve a DID or a name, which may be that of a removed node. Raises NotFound."""
+        if who == "self":
+            return self.engine.erasures.me
+        try:
+            return self.trust.find(who)
+        except NotFound:
+            former = [key for key, name in self._former_names().items() if name == who]
+            if len(former) == 1:
+                return former[0]
+            why = f"could not tell which node {who[:64]!r} is; pass its DID"
+            raise NotFound(why, hint="akshi-node peers") from None
+
+    def _former_names(self) -> dict[bytes, str]:
+        labels = self.trust.former_peers()  # each is a name and a remark, or empty
+        names = {key: label.partition(" ")[0] for key, label in labels.items() if label}
+        return names | dict(self.trust.former_devices())
+
+    def author_argument(self, node: bytes) -> str:
+        """Return the name by which `find_author` finds `node`, or else its DID."""
+        name = self._former_names().get(node)
+        with suppress(NotFound):
+            if name and self.find_author(name) == node:
+                return shlex.quote(name)
+        return self._argument(node)
 
     def names_of(self, nodes: Iterable[bytes]) -> str:
         return _listed([self.name_of(node) for node in nodes])
@@ -247,13 +276,21 @@ class DifferenceReports:
 
     def _refetch_hint(self, group: DifferenceGroup) -> str:
         journal = group.journal
-        author = Did(group.nodes[0])
+        node = group.nodes[0]
+        author = Did(node)  # the peer may know it by another name
+        on_peer = run_on(self.name_of(group.peer))
+        lasting = ""
+        if group.remedy is Remedy.REFETCH and node not in (group.peer, self.engine.erasures.me):
+            # A refetch is for one time, so the gap returns whenever the author writes there.
+            lasting = (
+                f"to keep {self.name_of(node)} from writing more, {on_peer} "
+                f"akshi-node journal unshare {journal} --with {author}; "
+            )
         return (
-            "a thief may have written them, so list them first: "
-            f"{run_on(self.name_of(group.peer))} "
+            f"{lasting}a thief may have written the entries, so list them first: {on_peer} "
             f"akshi-node journal read {journal} --author {author} --by-arrival; "
             "if they are honest, or once the others are erased there, run here: "
-            f"akshi-node journal refetch {journal} --author {author} "
+            f"akshi-node journal refetch {journal} --author {self.author_argument(node)} "
             f"--from {self._argument(group.peer)}"
         )
 
