@@ -19,6 +19,7 @@ _COMMAND = re.compile(
     r"|(?P<ours>akshi-node )(?=[a-z-])"
 )
 _here: list[str] = []  # the CLI options that select the current node
+_anywhere: list[str] = []  # the same with absolute paths
 
 
 def note(text: str) -> None:
@@ -37,20 +38,23 @@ def hint(text: str) -> None:
 def remember_node(*, home: Path | None, config: Path | None) -> None:
     """Store the `--home` and `-c` options, so that suggested commands can include them."""
     _here.clear()
+    _anywhere.clear()
     for option, value in (("--home", home), ("-c", config)):
         if value is not None:
             _here.extend((option, shlex.quote(str(value))))
+            _anywhere.extend((option, shlex.quote(str(value.absolute()))))
 
 
-def with_home_options(text: str) -> str:
+def with_home_options(text: str, *, absolute: bool = False) -> str:
     """Add the current `--home` and `-c` options to each CLI command mentioned in `text`.
 
     Commands that the user should run on another machine are left unchanged, as are those that
-    follow one with "and:" or "then:".
+    follow one with "and:" or "then:". Set `absolute` if the reader may be in another folder.
     """
-    if not _here:
+    options = _anywhere if absolute else _here
+    if not options:
         return text
-    ours = f"{PROGRAM} {' '.join(_here)} "
+    ours = f"{PROGRAM} {' '.join(options)} "
     is_remote = False
 
     def with_options(found: re.Match[str]) -> str:

@@ -39,8 +39,9 @@ from akshi_mesh.features.peers.operations import PendingPeer
 from akshi_mesh.features.records.operations import JournalSummary
 from akshi_mesh.features.task.operations import UnreadPost
 from akshi_mesh.gateways.dashboard.fault_codes import without_codes
-from akshi_mesh.gateways.dashboard.hints import hint_parts
+from akshi_mesh.gateways.dashboard.hints import hint_parts, runnable
 from akshi_mesh.gateways.dashboard.markdown import to_html
+from akshi_mesh.gateways.dashboard.peer_rights import peer_rights
 from akshi_mesh.gateways.dashboard.session import BrowserSession
 from akshi_mesh.gateways.dashboard.times import clock, due, iso, owner_zone, zone_name
 from akshi_mesh.gateways.dashboard.wording import capability, infinitive, right, writer
@@ -260,7 +261,9 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
     found.filters["prose"] = lambda text: escape(shown_as_prose(text))
     found.filters["revealed"] = shown_for_approval
     found.filters["infinitive"] = infinitive
-    found.filters["hint_parts"] = hint_parts
+    found.filters.update(hint_parts=hint_parts, rights=peer_rights)
+    # Without the context, Jinja would evaluate it for a constant while it compiles the template.
+    found.filters["runnable"] = jinja2.pass_context(lambda _, text: runnable(text))
     found.globals["static"] = static_url
     for name in found.list_templates():
         found.get_template(name)

@@ -9,8 +9,9 @@ from urllib.parse import urlencode
 import trio
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import Denied
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.api.notices import notes_to_show
+from akshi_mesh.api.shapes import JournalInfo
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.operations import EntryInfo, EntryPage, Note
 from akshi_mesh.features.records import operations as records
@@ -30,9 +31,19 @@ LATEST_MAX: Final = 12  # tags shown above the entries
 LATEST_S: Final = 2.0  # per request; indexing a large journal continues with the next refresh
 
 
+async def known_journals(view: View) -> list[JournalInfo]:
+    """List the journals. Raises NotFound if the URL names another one."""
+    known = await view.call(operations.list_)
+    name = view.path.get("name")
+    if name and all(info["name"] != name for info in known):
+        why = f"this node has no journal named {name[:64]!r}"
+        raise NotFound(why, hint="akshi-node journal list")
+    return known
+
+
 async def journals(view: View) -> Response:
     """Show one journal: its records, its newest entries, or those that match a search."""
-    known = await view.call(operations.list_)
+    known = await known_journals(view)
     name = view.path.get("name") or (known[0]["name"] if known else "")
     if not name:
         return view.page("journals.j2", journals=[])
@@ -63,6 +74,7 @@ async def journals(view: View) -> Response:
         tally=summary["tally"],
         show=show if table else "entries",
         has_records=has_records,
+        is_read_only=summary["is_read_only"],
         shows_latest=shows_latest,
         latest=await _latest(view, name) if shows_latest else None,
         consumers=await view.call(schedules.consumers, name) if is_overview else [],
@@ -149,6 +161,7 @@ def marked(text: str, query: str) -> Iterator[tuple[str, bool]]:
 async def verify(view: View) -> Response:
     """Check the hashes and signatures of a journal."""
     name = view.path["name"]
+    await known_journals(view)
     report = await view.call(operations.verify, name)
     wrong = [finding for finding in report["findings"] if not finding["ok"]]
     if wrong:
@@ -160,6 +173,7 @@ async def verify(view: View) -> Response:
 async def append(view: View) -> Response:
     """Append the submitted text to a journal, with this node as its author."""
     name = view.path["name"]
+    await known_journals(view)
     text = view.form.get("text", "")
     tag = view.form.get("tag", "")
     if (await view.call(records.summary, name, wait_s=0))["has_records"]:

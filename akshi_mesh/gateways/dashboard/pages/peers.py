@@ -16,6 +16,7 @@ from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.peers import operations as peers_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES
+from akshi_mesh.gateways.dashboard.peer_rights import peer_rights
 from akshi_mesh.gateways.dashboard.sentences import KEY_CHARS
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import capability, right
@@ -392,7 +393,8 @@ async def make_invitation(view: View) -> Response:
 async def _granted_by(view: View, invitation_id: str, asked: dict[str, Any]) -> list[str]:
     """Describe all that an invitation grants. The node adds to the permissions that were asked."""
     listed = await view.call(invite_operations.list_)
-    granted = [right(text) for info in listed if info.id == invitation_id for text in info.allow]
+    allowed = [text for info in listed if info.id == invitation_id for text in info.allow]
+    granted = [line.words for line in peer_rights(allowed)]
     granted += [f"use {capability(cap)} in its tasks" for cap in asked["caps"]]
     if "spend" in asked:
         granted.append(f"spend {asked['spend']}")
@@ -428,7 +430,7 @@ async def join(view: View) -> Response:
 
 ROUTES = (
     Get("/peers", peers),
-    Post("/peers/{did}/dial", dial),
+    Post("/peers/{did}/dial", dial, again=peer),
     Post("/peers/{did}/remove", remove),
     Post("/peers/{did}/accept", accept),
     Post("/peers/{did}/allow", allow, again=peer),

@@ -17,7 +17,9 @@ from akshi_mesh.api.raw import CHUNK_BYTES, RawResult
 from akshi_mesh.api.raw_http import RawResponse
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.export import ExportFormat, RecordExport
+from akshi_mesh.gateways.dashboard.hints import runnable
 from akshi_mesh.gateways.dashboard.messages import as_download
+from akshi_mesh.gateways.dashboard.pages.journals import known_journals
 from akshi_mesh.gateways.dashboard.record_table import TableSearch
 from akshi_mesh.gateways.dashboard.view import Post, View
 from akshi_mesh.presentation.human import plural
@@ -25,6 +27,7 @@ from akshi_mesh.presentation.human import plural
 
 async def export(view: View) -> Response:
     name = view.path["name"]
+    await known_journals(view)
     try:
         file_format = ExportFormat(view.form.get("format"))
     except ValueError:
@@ -44,7 +47,8 @@ async def export(view: View) -> Response:
         stack.pop_all()  # the response closes it
     view.session.flash = (
         f"Exported {plural(result.count, 'record')} to {file_name}; {'; '.join(result.notes())}. "
-        f"To import it again: {result.import_command(name, file_name)}"
+        f"To import it again, run this in the folder where you saved it: "
+        f"{runnable(result.import_command(name, file_name))}"
     )
     read = partial(trio.to_thread.run_sync, file.read, CHUNK_BYTES)
     body = RawResult(size_bytes, read, trio.wrap_file(file).aclose)

@@ -234,7 +234,7 @@ def test_invalid_query_parameters_get_error_status(chromium: Browser, node: Node
         "/journals/notes?by=nobody": 400,
         "/journals/notes?after=nowhere": 400,
         "/journals/notes?q=%00%3F": 400,
-        "/journals/none": 200,
+        "/journals/none": 404,
         "/audit?before=99999999999999999999": 200,
         "/audit?verdict=none&agent=nobody": 200,
         "/spending?before=none": 400,

@@ -227,7 +227,7 @@ async def test_time_zone_may_be_a_city(typed, zone):
 async def test_invitation_sends_an_own_device_to_the_command_that_adds_it_to_the_group():
     text = await shown(api_with(), "/peers/invite")
     assert 'name="own_device"' not in text
-    assert "akshi-node devices add" in text
+    assert " devices add" in text
 
 
 async def test_menu_has_one_entry_for_all_machines():

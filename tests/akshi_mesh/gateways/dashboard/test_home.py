@@ -368,7 +368,7 @@ async def test_gap_that_names_no_journal_is_linked_from_home(role, path):
 
 
 async def test_each_command_of_a_gap_stands_alone_and_names_this_nodes_home(monkeypatch):
-    monkeypatch.setattr("akshi_mesh.presentation.diagnostics._here", ["--home", "'/srv/a, b'"])
+    monkeypatch.setattr("akshi_mesh.presentation.diagnostics._anywhere", ["--home", "'/srv/a, b'"])
     hint = (
         "if they are wanted, on studio, run: akshi-node journal share stock --with 'x; y'; "
         "otherwise, run here: akshi-node journal erase stock --refused --output stock.tar.gz"

@@ -241,7 +241,7 @@ def test_schedules_that_cannot_run_show_their_state(page, node, call):
     expect(gone.locator("time")).to_have_count(0)
     reader = page.locator(".item", has_text="reader")
     expect(reader).to_contain_text("Stopped")
-    expect(reader).to_contain_text("akshi-node schedule run")
+    expect(reader).to_contain_text(" schedule run")
 
 
 def test_live_update_guards_only_the_forms_that_are_new_or_moved(page):

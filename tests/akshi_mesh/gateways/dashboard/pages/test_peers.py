@@ -204,7 +204,7 @@ async def test_new_invitation_names_everything_that_it_grants() -> None:
         form |= {"csrf": await browser.csrf("/tasks"), "hours": "24"}
         text = (await browser.ask("/peers/invite", form=form)).text
     said = text.partition("It lets the machine")[2].partition("</p>")[0]
-    for part in ("follow this node", "read the journal notes", "database", "2EUR/day", "approval"):
+    for part in ("that it invites", "read the journal notes", "database", "2EUR/day", "approval"):
         assert part in said
 
 

@@ -1,0 +1,107 @@
+"""What the pages say about shared journals and their peers, on whole nodes."""
+
+import html
+import re
+import shlex
+from pathlib import Path
+
+import pytest
+import trio
+
+from akshi_mesh.features.journal import operations as journals
+from akshi_mesh.features.node import operations as node
+from akshi_mesh.features.trust import operations as trust
+from akshi_mesh.presentation import diagnostics
+from tests.akshi_mesh.features.files.linked_nodes import JOURNAL, nodes, until
+from tests.akshi_mesh.gateways.dashboard.pages.browsing import browsing, press, wait_entries, words
+
+pytestmark = pytest.mark.slow("processes")
+
+STRANGER = "did:key:z6MktKwz7Ge1Yxzr4JHavN33wiwa8y81QdcMRLXQsrH9T53b"
+
+
+def info_of(linked, journal):
+    return next((info for info in linked.node.journal.listed() if info["name"] == journal), {})
+
+
+def page_of(linked):
+    return f"/peers/{linked.node.did}"
+
+
+def commands(page):
+    found = re.findall("<(?:code[^>]*|pre)>(akshi-node .*?)</", page.text.partition("<main")[2])
+    return [shlex.split(html.unescape(command)) for command in found]
+
+
+async def test_gap_names_a_removed_writer_and_the_command_that_keeps_it_out(tmp_path):
+    configs = {"top": "", "depot": "", "laptop": ""}
+    async with nodes(tmp_path, **configs) as (top, depot, laptop), browsing(top) as browser:
+
+        def has_gap():
+            return any(gap["kind"] == "refetch" for gap in top.node.journal.gaps_with(depot.key))
+
+        for one, other in ((top, depot), (laptop, depot), (laptop, top)):
+            await one.link(other, all_writers=False)
+        await laptop.node.call(journals.append, JOURNAL, "early")
+        await wait_entries(top, 1)
+        await top.node.call(trust.remove, "laptop")
+        await laptop.node.call(journals.append, JOURNAL, "late")
+        await wait_entries(depot, 2)
+        with trio.fail_after(60):
+            while not has_gap():
+                await top.node.call(node.peers)  # asks for a comparison
+                await trio.sleep(0.1)
+        page = await browser.ask("/peers")
+        assert "by laptop (removed), which depot has" in words(page)
+        *_, unshare, _, refetch = commands(page)
+        assert unshare[1:] == ["journal", "unshare", JOURNAL, "--with", str(laptop.node.did)]
+        assert refetch[2:] == ["refetch", JOURNAL, "--author", "laptop", "--from", "depot"]
+        await depot.node.call(journals.unshare, JOURNAL, unshare[-1])
+        assert not depot.node.mesh.journals.peers.may_write(laptop.key, JOURNAL)
+        await top.node.call(journals.refetch_author, JOURNAL, "laptop", "depot")
+        await wait_entries(top, 2)
+
+        # Another node takes the name, so only the DID is unambiguous.
+        top.node.trust.add(STRANGER, name="laptop")
+        assert top.node.journal.gaps.differences.author_argument(laptop.key) == unshare[-1]
+
+
+async def test_suggested_commands_name_the_home_by_its_absolute_path(tmp_path, monkeypatch):
+    async with nodes(tmp_path, office="") as (office,), browsing(office) as browser:
+        monkeypatch.chdir(tmp_path)
+        diagnostics.remember_node(home=Path("office"), config=None)
+        try:
+            pages = [await browser.ask(path) for path in ("/", "/journals", "/tasks", "/devices")]
+        finally:
+            diagnostics.remember_node(home=None, config=None)
+    for page in pages:
+        options = {tuple(command[1:3]) for command in commands(page)}
+        assert options == {("--home", str(tmp_path / "office"))}
+
+
+async def test_only_a_peer_with_an_address_can_be_tried_now(tmp_path):
+    async with nodes(tmp_path, office="", shop="") as (office, shop), browsing(office) as browser:
+        office.node.trust.add(str(shop.node.did), name="shop")
+        assert "Try now" not in words(await browser.ask(page_of(shop)))
+        office.node.trust.add(str(shop.node.did), address=str(shop.node.node.bound))
+        page = await press(browser, await browser.ask(page_of(shop)), "Try now")
+        assert 'id="problem"' in page.text  # the shop does not trust the office
+        assert "Permissions on this node" in words(page)
+
+
+async def test_peer_that_only_ever_dialed_in_cannot_be_tried_now(tmp_path):
+    async with nodes(tmp_path, office="") as (office,), browsing(office) as browser:
+        async with nodes(tmp_path, shop="") as (shop,):
+            await shop.link(office)
+        await until(lambda: not office.node.links.is_linked(shop.key))
+        assert "Try now" not in words(await browser.ask(page_of(shop)))
+
+
+async def test_unknown_journal_is_not_found(tmp_path):
+    async with nodes(tmp_path, office="") as (office,), browsing(office) as browser:
+        await office.node.call(journals.append, "items", "first")
+        for name, status in {"items": 200, "itmes": 404}.items():
+            assert (await browser.ask(f"/journals/{name}")).status == status
+        form = {"csrf": await browser.csrf("/journals"), "text": "a", "format": "csv"}
+        for action in ("", "/verify", "/export"):
+            assert (await browser.ask(f"/journals/itmes{action}", form=form)).status == 404
