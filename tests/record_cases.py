@@ -355,6 +355,18 @@ _TYPED = {
         assert items.count(("qty", ">", 9), by="name") == {}
         assert "unknown field" in refused(items.count, by="nmae")
         assert "by" in refused(items.sum, "qty", by=())
+        assert items.count(by="name", min_count=2) == {"tent": 2}
+        assert items.count(by="price", min_count=2) == {Decimal("9.5"): 2}
+        assert plain.count(by="price", min_count=2) == {}
+        assert "min_count" in refused(items.count, min_count=2)
+        assert "min_count" in refused(items.count, by="name", min_count=0)
+    """,
+    "pages of groups": """
+        names = [f"{n:03}" + "x" * 2_000 for n in range(140)]
+        for n in range(0, 140, 20):
+            plain.update_many({name[:3]: {"name": name, "qty": 2} for name in names[n : n + 20]})
+        assert list(plain.count(by="name").items()) == [(name, 1) for name in names]
+        assert plain.sum("qty", by="name") == dict.fromkeys(names, 2)
     """,
     "pages": """
         plain.update_many({f"r{n:03}": {"name": "n", "qty": n} for n in range(130)})

@@ -20,6 +20,7 @@ from sync.journal.content import FILES_MARK, PATCH_MARK, EntryFile, text_with_fi
 from sync.records.answers import ShownRecord, UnknownFields, count_in, find_in, sum_in
 from sync.records.changes import check_id
 from sync.records.conditions import Query
+from sync.records.group_pages import GroupPaging
 from sync.records.index import PatchPage, RecordRow, Steps, finish
 from sync.records.info import record_info
 from sync.records.lists import check_syntax, list_query, listed_place
@@ -148,10 +149,11 @@ class MockRecords:
         options = call.options
         query = Query.of(call.journal, **call.query)
         infos = self._visible(call.journal, index)
-        if isinstance(call, calls.CountRecords):
-            answer = count_in(infos, query, options["by"])
-        elif isinstance(call, calls.SumRecords):
-            answer = sum_in(infos, query, options["field"], options["by"])
+        if isinstance(call, calls.SumRecords):
+            paging = GroupPaging(**call.paging)
+            answer = sum_in(infos, query, options["field"], options["by"], paging)
+        elif isinstance(call, calls.CountRecords):
+            answer = count_in(infos, query, options["by"], GroupPaging(**call.paging))
         else:
             answer = find_in(infos, query, limit=options["limit"], after=options["after"])
         if "count" in answer:

@@ -82,16 +82,21 @@ class GeneratedRecordsMixin[T]:
     def count(self, *conditions: tuple[str, str, Any], by: None = None) -> int: ...
     @overload
     def count(
-        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...]
+        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...], min_count: int = 1
     ) -> dict[Any, int]: ...
     def count(
-        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
+        self,
+        *conditions: tuple[str, str, Any],
+        by: str | tuple[str, ...] | None = None,
+        min_count: int = 1,
     ) -> int | dict[Any, int]:
         """Count the records that meet all conditions, and warn how many do not fit the class.
 
         See `AsyncRecords.count`.
         """
-        running: Coroutine[Any, Any, int | dict[Any, int]] = self._twin.count(*conditions, by=by)
+        running: Coroutine[Any, Any, int | dict[Any, int]] = self._twin.count(
+            *conditions, by=by, min_count=min_count
+        )
         return run_blocking(running)
 
     def sum(

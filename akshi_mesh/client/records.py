@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast, overload
 from uuid import UUID, uuid4
 
-from akshi_mesh.api.errors import BadRequest, NotFound, RecordConflict
+from akshi_mesh.api.errors import OLDER_NODE, BadRequest, NotFound, RecordConflict
 from akshi_mesh.api.notices import OF_QUERY
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload, open_file
@@ -41,6 +41,7 @@ from akshi_mesh.features.records.operations import (
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
     from akshi_schema.record_defaults import generated_notes
+    from akshi_schema.record_groups import GroupCollector
     from akshi_schema.record_limits import Overrun, overrun_of
     from akshi_schema.record_queries import TypedQuery, misfits_text, unchecked_text
     from akshi_schema.record_updates import RecordEdit, user_key
@@ -57,6 +58,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
 else:
     from sandbox.sdk.python.akshi_schema.plain import Mismatch
     from sandbox.sdk.python.akshi_schema.record_defaults import generated_notes
+    from sandbox.sdk.python.akshi_schema.record_groups import GroupCollector
     from sandbox.sdk.python.akshi_schema.record_limits import Overrun, overrun_of
     from sandbox.sdk.python.akshi_schema.record_queries import (
         TypedQuery,
@@ -234,22 +236,26 @@ class AsyncRecords[T]:
     async def count(self, *conditions: tuple[str, str, Any], by: None = None) -> int: ...
     @overload
     async def count(
-        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...]
+        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...], min_count: int = 1
     ) -> dict[Any, int]: ...
     async def count(
-        self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
+        self,
+        *conditions: tuple[str, str, Any],
+        by: str | tuple[str, ...] | None = None,
+        min_count: int = 1,
     ) -> int | dict[Any, int]:
         """Count the records that meet all conditions, and warn how many do not fit the class.
 
         With `by`, return a dict from each value of that field to its count, in the order of `find`.
         A tuple of up to three fields gives tuples as keys. A list counts for each of its members.
+        With ``min_count=2``, the dict has only the values that several records share.
         """
         with _converting(f"could not query {self.journal!r}"):
             query = TypedQuery(self._codec, conditions)
-            options = query.grouped_by(by) | query.options()
-        found = await self._call(operations.count, self.journal, query.conditions, **options)
+            options = query.grouped_by(by, min_count) | query.options()
+        found = await self._total(operations.count, [query.conditions], options)
         await self._report_total(query, found)
-        return int(found["count"]) if by is None else query.groups(by, found["groups"])
+        return int(found["count"]) if by is None else query.counts(by, found["groups"], min_count)
 
     async def sum(
         self, field: str, *conditions: tuple[str, str, Any], by: str | tuple[str, ...] | None = None
@@ -264,11 +270,30 @@ class AsyncRecords[T]:
             query = TypedQuery(self._codec, conditions)
             name = query.summed(field)
             options = query.grouped_by(by) | query.options()
-        found = await self._call(operations.sum_, self.journal, name, query.conditions, **options)
+        found = await self._total(operations.sum_, [name, query.conditions], options)
         await self._report_total(query, found)
         if by is None:
             return query.total(field, found["sum"])
         return query.groups(by, found["groups"], field)
+
+    async def _total(
+        self, operation: Operation[..., Any], arguments: Sequence[Any], options: Mapping[str, Any]
+    ) -> Any:
+        """Return the answer, with the groups of all its pages."""
+        ask = partial(self._call, operation, self.journal, *arguments, **options)
+        if "by" not in options:
+            return await ask()
+        collector = GroupCollector()
+        try:
+            while collector.add(page := await ask(**collector.request())):
+                pass
+        except BadRequest as error:
+            if not str(error).startswith(OLDER_NODE):
+                raise
+            return await ask()  # a 0.12 node has no pages, and returns all groups or an error
+        if collector.warning:
+            report(self.journal, [{"text": collector.warning, "hint": ""}])
+        return page | {"groups": collector.groups}
 
     async def _report_total(self, query: TypedQuery, total: Mapping[str, Any]) -> None:
         """Also say how many of its records `find` would skip. The node does not know the class."""

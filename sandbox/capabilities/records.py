@@ -168,10 +168,27 @@ class FindRecords(QueryRecords):
 
 
 class CountRecords(QueryRecords):
-    defaults: ClassVar[Json] = QueryRecords.defaults | {"by": []}
+    """Replay disregards `limit`, which the SDK of release 0.12 did not send. 0 means no pages."""
+
+    defaults: ClassVar[Json] = QueryRecords.defaults | {
+        "by": [],
+        "min_count": 1,
+        "limit": 0,
+        "after": None,
+    }
+
+    @property
+    def paging(self) -> Json:
+        """The options that select the groups."""
+        paging = {name: self.options[name] for name in ("min_count", "after")}
+        return paging | {"limit": self.options["limit"] or None}
+
+    @classmethod
+    def compared_part(cls, argument: bytes | memoryview) -> bytes | memoryview:
+        return _without(("limit",), argument, lambda fields: [fields])
 
 
-class SumRecords(QueryRecords):
+class SumRecords(CountRecords):
     defaults: ClassVar[Json] = CountRecords.defaults | {"field": ""}
 
 

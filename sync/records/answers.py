@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, Self
 from sync.errors import JournalError
 from sync.records.amounts import Amount, Total
 from sync.records.conditions import FindCursor, Query, SortPlace, check_field
+from sync.records.group_pages import ALL_GROUPS, GroupPaging
 from sync.records.groups import Group, Grouping
 from sync.records.order import number_of
 from sync.records.uncompared import Uncompared
@@ -115,6 +116,7 @@ class Totals:
         self._contested = 0
         self._not_numbers = 0
         self._has_field = False
+        self._has_changed = False
 
     def add(self, records: Iterable[ShownRecord]) -> None:
         grouping = self._grouping
@@ -139,19 +141,22 @@ class Totals:
         for group in groups[1:]:
             group.shared.add(value, parse=number_of)
 
-    def answer(self) -> Json:
+    def answer(self, paging: GroupPaging = ALL_GROUPS) -> Json:
         """Return the `count` and any `sum`, and with `by` each group's values and total."""
-        groups = self._grouping.in_order()
+        grouping = self._grouping
         answer: Json = {"count": self.count}
         if self.summed:
-            parts = (group.own for group in (*self._ungrouped, *groups))
+            parts = (group.own for group in (*self._ungrouped, *grouping.groups.values()))
             answer["sum"] = _amount_of(sum(parts, Total()))
-        if self._grouping.names:
-            answer["groups"] = [
+        if grouping.names:
+            totals = [
                 (group.values, _amount_of(group.own + group.shared) if self.summed else group.count)
-                for group in groups
+                for group in grouping.in_order(paging.min_count)
             ]
-            self._grouping.check_answer(answer["groups"])
+            answer |= paging.page(totals, [self.query.digest, self.summed, grouping.names])
+            self._has_changed = answer.get("has_changed", False)
+        elif paging != ALL_GROUPS:
+            raise JournalError("min_count, limit and after apply only to groups", hint="pass `by`")
         return answer
 
     def notes(self) -> list[Json]:
@@ -164,6 +169,9 @@ class Totals:
             if name not in self.query.defaults:
                 text = f"none {among} has the field {name!r}"
                 notes.append({"text": text, "hint": "check its spelling"})
+        if self._has_changed:
+            text = "the groups of the earlier pages have changed since they were read"
+            notes.append({"text": text, "hint": "start again without `after`"})
         if self._grouping.overlaps:
             text = "the groups overlap: a record counts for each member of its list"
             notes.append({"text": text, "hint": ""})
@@ -200,24 +208,34 @@ def find_in(
     }
 
 
-def count_in(infos: Iterable[Mapping[str, Any]], query: Query, by: Sequence[object] = ()) -> Json:
+def count_in(
+    infos: Iterable[Mapping[str, Any]],
+    query: Query,
+    by: Sequence[object] = (),
+    paging: GroupPaging = ALL_GROUPS,
+) -> Json:
     """Answer `records.count` likewise."""
-    return _total_in(infos, Totals(query, None, by))
+    return _total_in(infos, Totals(query, None, by), paging)
 
 
 def sum_in(
-    infos: Iterable[Mapping[str, Any]], query: Query, summed: str, by: Sequence[object] = ()
+    infos: Iterable[Mapping[str, Any]],
+    query: Query,
+    summed: str,
+    by: Sequence[object] = (),
+    paging: GroupPaging = ALL_GROUPS,
 ) -> Json:
     """Answer `records.sum` likewise."""
-    return _total_in(infos, Totals(query, check_field(summed), by))
+    return _total_in(infos, Totals(query, check_field(summed), by), paging)
 
 
-def _total_in(infos: Iterable[Mapping[str, Any]], totals: Totals) -> Json:
+def _total_in(infos: Iterable[Mapping[str, Any]], totals: Totals, paging: GroupPaging) -> Json:
     unknown = UnknownFields(totals.query)
     uncompared = Uncompared(totals.query)
     totals.add(watch_ranges(uncompared, unknown.watch(map(ShownRecord.of, infos))))
     uncompared.check()
-    return totals.answer() | {"notes": unknown.notes() + uncompared.notes() + totals.notes()}
+    answer = totals.answer(paging)
+    return answer | {"notes": unknown.notes() + uncompared.notes() + totals.notes()}
 
 
 def _amount_of(total: Total) -> Amount:

@@ -21,11 +21,12 @@ from sync.records.conditions import Query, check_field
 from sync.records.order import order_key
 
 FIELDS_MAX: Final = 3
-GROUPS_MAX: Final = 10_000
-GROUPS_BYTES_MAX: Final = 256 << 10  # of JSON, because an answer is not paged
+GROUPS_MAX: Final = 250_000  # all are in memory for each page, at about 700 bytes each
+GROUPS_BYTES_MAX: Final = 32 << 20  # of their values in JSON
 # The groups of all records beyond their first. Writers choose the lists, and this takes about 10 s.
 OVERLAPS_MAX: Final = 5_000_000
 _NARROW: Final = "add a condition, or group by a field with fewer values"
+GroupPlace = list[tuple[bytes, str]]
 
 
 @dataclass(slots=True)
@@ -102,7 +103,9 @@ class Grouping:
             if len(self.groups) > GROUPS_MAX:
                 why = f"{self._failure}: there are more than {GROUPS_MAX:,} groups"
                 raise JournalError(why, hint=_NARROW)
-            self._check_size(self._key_bytes)
+            if self._key_bytes > GROUPS_BYTES_MAX:
+                why = f"{self._failure}: the groups exceed {GROUPS_BYTES_MAX >> 20} MiB"
+                raise JournalError(why, hint=_NARROW)
         # Equal numbers have one spelling, whatever the order of the records.
         for index, value in enumerate(values):
             if type(value) is int:
@@ -111,20 +114,10 @@ class Grouping:
                 group.values[index] += 0.0  # -0.0 becomes 0.0
         return group
 
-    def in_order(self) -> list[Group]:
-        """Return the groups as `order_by` sorts their values, and then by their exact text."""
-        return sorted(
-            self.groups.values(),
-            key=lambda group: [(order_key(value), json.dumps(value)) for value in group.values],
-        )
-
-    def check_answer(self, answer: object) -> None:
-        self._check_size(len(canonical_json(answer).encode()))
-
-    def _check_size(self, size_bytes: int) -> None:
-        if size_bytes > GROUPS_BYTES_MAX:
-            why = f"{self._failure}: the groups exceed {GROUPS_BYTES_MAX >> 10} KiB"
-            raise JournalError(why, hint=_NARROW)
+    def in_order(self, min_count: int) -> list[Group]:
+        """Return the groups that have at least `min_count` records."""
+        large = (group for group in self.groups.values() if group.count >= min_count)
+        return sorted(large, key=lambda group: place_of(group.values))
 
     @property
     def _failure(self) -> str:
@@ -135,3 +128,8 @@ class Grouping:
             f"could not group by {name!r}: the matching records have {what} in it",
             hint="group by a field with text, numbers, booleans or lists of text",
         )
+
+
+def place_of(values: Sequence[Any]) -> GroupPlace:
+    """Return what sorts a group as `order_by` sorts its values, and then by their exact text."""
+    return [(order_key(value), json.dumps(value)) for value in values]

@@ -2,8 +2,9 @@
 
 import json
 import shlex
-from collections.abc import Mapping, Sequence
-from typing import Annotated, Any
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.note_printer import NotePrinter
@@ -34,6 +35,9 @@ def find(
         list[str] | None,
         Option(metavar="NAME", help="Print a total for each value of a field. Repeatable."),
     ] = None,
+    min_count: Annotated[
+        int | None, Option(min=1, help="With --by, omit the groups with fewer records.")
+    ] = None,
 ) -> None:
     """Print, count or add up the records that match conditions.
 
@@ -44,10 +48,20 @@ def find(
     """
     parsed = [TypedCondition.parse(word) for word in conditions or ()]
     triples = [condition.triple for condition in parsed]
+    if min_count and not by:
+        raise UsageError("--min-count applies only to groups", hint="add --by NAME")
     if count or summed is not None:
         if order_by or limit:
             raise UsageError("--order-by and --limit do not apply to --count and --sum")
-        has_matches = _print_totals(session, journal, triples, summed, by or [], is_counted=count)
+        totals: dict[str, Callable[..., Any]] = {}
+        if count:
+            totals["count"] = partial(session.call, operations.count, journal, triples)
+        if summed is not None:
+            totals["sum"] = partial(session.call, operations.sum_, journal, summed, triples)
+        if by:
+            has_matches = _print_groups(session, totals, by, min_count or 1)
+        else:
+            has_matches = _print_totals(session, totals)
     elif by:
         raise UsageError("--by needs a total", hint="add --count, or --sum NAME")
     else:
@@ -91,23 +105,9 @@ def _print_records(
     return bool(found)
 
 
-def _print_totals(
-    session: Session,
-    journal: str,
-    triples: list[list[Any]],
-    summed: str | None,
-    by: list[str],
-    *,
-    is_counted: bool,
-) -> bool:
+def _print_totals(session: Session, calls: Mapping[str, Callable[..., Any]]) -> bool:
     """Print a count, a sum or both, and return whether any record matches."""
-    results: dict[str, Mapping[str, Any]] = {}
-    if is_counted:
-        results["count"] = session.call(operations.count, journal, triples, by=by)
-    if summed is not None:
-        results["sum"] = session.call(operations.sum_, journal, summed, triples, by=by)
-    if by:
-        return _print_groups(session, by, results)
+    results = {name: call() for name, call in calls.items()}
     totals = {name: result[name] for name, result in results.items()}
     # A single total stands alone, so that a script can use it as it is.
     lines = [
@@ -115,22 +115,36 @@ def _print_totals(
     ]
     session.answer(totals, text=lines)
     NotePrinter().print(*results.values())
-    return any(totals.values()) or (not is_counted and _has_match(session, journal, triples))
+    return any(result["count"] for result in results.values())
 
 
 def _print_groups(
-    session: Session, by: list[str], results: Mapping[str, Mapping[str, Any]]
+    session: Session, calls: Mapping[str, Callable[..., Any]], by: list[str], min_count: int
 ) -> bool:
-    """Print a line for each group, and return whether there is any."""
+    """Print a line for each group, and return whether any record matches."""
+    if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
+        from akshi_schema.record_groups import GroupCollector
+    else:
+        from sandbox.sdk.python.akshi_schema.record_groups import GroupCollector
+
     groups: dict[str, dict[str, Any]] = {}
-    for name, result in results.items():
-        for values, total in result["groups"]:
+    last_pages = []
+    for name, call in calls.items():
+        collector = GroupCollector()
+        while collector.add(page := call(by=by, min_count=min_count, **collector.request())):
+            pass
+        last_pages.append(page)
+        if collector.warning:
+            output.note(collector.warning)
+        for values, total in collector.groups:
             # A group can appear or vanish between the count and the sum.
-            empty = {"by": dict(zip(by, values, strict=True))} | dict.fromkeys(results, 0)
+            empty = {"by": dict(zip(by, values, strict=True))} | dict.fromkeys(calls, 0)
             groups.setdefault(json.dumps(values), empty)[name] = total
-    session.rows(list(groups.values()), group_row, empty="no records match")
-    NotePrinter().print(*results.values())
-    return bool(groups)
+    has_matches = any(page["count"] for page in last_pages)
+    why = f"no group has {min_count} or more records" if has_matches else "no records match"
+    session.rows(list(groups.values()), group_row, empty=why)
+    NotePrinter().print(*last_pages)
+    return has_matches
 
 
 def _has_match(session: Session, journal: str, triples: list[list[Any]]) -> bool:

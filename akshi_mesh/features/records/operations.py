@@ -96,10 +96,17 @@ class FoundPage(TypedDict):
 
 
 class RecordCount(TypedDict):
-    """The number of records that match. With `by`, `groups` has each group's values and count."""
+    """The number of records that match. With `by`, `groups` has each group's values and count.
+
+    Attributes:
+        after: with `limit`, the cursor of the next page of groups, or null on the last.
+        has_changed: whether the groups of the earlier pages have changed since the previous page.
+    """
 
     count: int
     groups: NotRequired[list[tuple[list[Any], int]]]
+    after: NotRequired[str | None]
+    has_changed: NotRequired[bool]
     notes: list[Note]
     notices: NotRequired[list[Note]]
 
@@ -107,12 +114,14 @@ class RecordCount(TypedDict):
 class RecordSum(TypedDict):
     """The `sum` of `count` records. It is decimal text if any term is, or else a float if any is.
 
-    With `by`, `groups` has each group's values and total.
+    With `by`, `groups` has each group's values and total. Its pages are those of `count`.
     """
 
     count: int
     sum: int | float | str
     groups: NotRequired[list[tuple[list[Any], int | float | str]]]
+    after: NotRequired[str | None]
+    has_changed: NotRequired[bool]
     notes: list[Note]
     notices: NotRequired[list[Note]]
 
@@ -443,21 +452,27 @@ async def count(
     conditions: Sequence[Any] = (),
     *,
     by: Sequence[str] = (),
+    min_count: int = 1,
+    limit: int | None = None,
+    after: str | None = None,
     defaults: dict[str, Any] | None = None,
     nullable: Sequence[str] = (),
 ) -> RecordCount:
     """Count the records that meet all `conditions`, which are those of `find`.
 
     `by` names up to three fields, to count each combination of their values as well.
+    `min_count` leaves out the groups with fewer records. With `limit`, the groups come in pages.
     """
     from sync.records.conditions import Query
+    from sync.records.group_pages import GroupPaging
 
     caller.check_journal(journal)
+    paging = GroupPaging(min_count, limit, after)
     query = Query.of(journal, conditions, defaults=defaults, nullable=nullable)
     async with records.journals.turn_of(caller.client):
         redaction = records.journals.redaction_for(caller)
         return await records.full_disk.read(
-            lambda source: source.queries.count(query, redaction, by=by)
+            lambda source: source.queries.count(query, redaction, by=by, paging=paging)
         )
 
 
@@ -470,21 +485,27 @@ async def sum_(
     conditions: Sequence[Any] = (),
     *,
     by: Sequence[str] = (),
+    min_count: int = 1,
+    limit: int | None = None,
+    after: str | None = None,
     defaults: dict[str, Any] | None = None,
     nullable: Sequence[str] = (),
 ) -> RecordSum:
     """Add up `field` exactly, over the records that meet all `conditions` of `find`.
 
     `by` names up to three fields, to add up each combination of their values as well.
+    `min_count` leaves out the groups with fewer records. With `limit`, the groups come in pages.
     """
     from sync.records.conditions import Query
+    from sync.records.group_pages import GroupPaging
 
     caller.check_journal(journal)
+    paging = GroupPaging(min_count, limit, after)
     query = Query.of(journal, conditions, defaults=defaults, nullable=nullable)
     async with records.journals.turn_of(caller.client):
         redaction = records.journals.redaction_for(caller)
         return await records.full_disk.read(
-            lambda source: source.queries.sum(query, field, redaction, by=by)
+            lambda source: source.queries.sum(query, field, redaction, by=by, paging=paging)
         )
 
 

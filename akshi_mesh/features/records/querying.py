@@ -35,6 +35,7 @@ from sync.errors import StorageUnavailable
 from sync.journal.redaction import Redaction
 from sync.records.answers import Match, checked_limit
 from sync.records.conditions import FindCursor, Query, SortPlace, check_field
+from sync.records.group_pages import ALL_GROUPS, GroupPaging
 from sync.records.index import RecordIndex
 from sync.records.key_store import KeyStore
 from sync.records.keys import FieldIndex, indexes_of
@@ -112,9 +113,12 @@ class RecordQueries:
         redaction: Redaction,
         *,
         by: Sequence[str] = (),
+        paging: GroupPaging = ALL_GROUPS,
         overlay: Overlay | None = None,
     ) -> RecordCount:
-        return cast("RecordCount", await self._total(query, None, by, redaction, overlay))
+        return cast(
+            "RecordCount", await self._total(query, None, by, redaction, overlay, paging=paging)
+        )
 
     async def sum(
         self,
@@ -123,9 +127,10 @@ class RecordQueries:
         redaction: Redaction,
         *,
         by: Sequence[str] = (),
+        paging: GroupPaging = ALL_GROUPS,
         overlay: Overlay | None = None,
     ) -> RecordSum:
-        total = await self._total(query, check_field(summed), by, redaction, overlay)
+        total = await self._total(query, check_field(summed), by, redaction, overlay, paging=paging)
         return cast("RecordSum", total)
 
     async def _total(
@@ -135,10 +140,16 @@ class RecordQueries:
         by: Sequence[str],
         redaction: Redaction,
         overlay: Overlay | None,
+        *,
+        paging: GroupPaging,
     ) -> dict[str, Any]:
         def read(planner: QueryPlanner) -> tuple[dict[str, Any], list[Any], bool]:
             totals = planner.totals(summed, by)
-            return totals.answer(), totals.notes(), bool(totals.count) or planner.has_records()
+            return (
+                totals.answer(paging),
+                totals.notes(),
+                bool(totals.count) or planner.has_records(),
+            )
 
         (answer, own_notes, has_records), _, notes = await self._answer(
             query, redaction, overlay or {}, read, is_ordered=False

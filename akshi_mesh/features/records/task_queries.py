@@ -12,6 +12,7 @@ from sandbox.capabilities.base import CallContext
 from sandbox.capabilities.records import Json
 from sync.errors import JournalError
 from sync.records.conditions import Query
+from sync.records.group_pages import GroupPaging
 from sync.records.index import Steps
 from sync.records.writing import BATCH_BYTES_MAX
 
@@ -31,21 +32,23 @@ class TaskQuery:
     async def answer(self, call: calls.QueryRecords) -> Json:
         query = Query.of(call.journal, **call.query)
         overlay = await self.records.drive(call.journal, self._staged_infos())
-        if isinstance(call, calls.FindRecords):
+        if not isinstance(call, calls.CountRecords):
             return await self._find(query, overlay, call.options)
         queries = self.records.queries
         redaction = self.records.journals.redaction_for_others()
         by = call.options["by"]
+        paging = GroupPaging(**call.paging)
         total: Mapping[str, Any]
         if isinstance(call, calls.SumRecords):
             total = await queries.sum(
-                query, call.options["field"], redaction, by=by, overlay=overlay
+                query, call.options["field"], redaction, by=by, paging=paging, overlay=overlay
             )
         else:
-            total = await queries.count(query, redaction, by=by, overlay=overlay)
+            total = await queries.count(query, redaction, by=by, paging=paging, overlay=overlay)
         self.reads.note_journal(self.context.task.id, call.journal)
         self.reads.warn(self.context, notes_to_show(total))
-        answer = {key: value for key, value in total.items() if key in ("count", "sum", "groups")}
+        keys = ("count", "sum", "groups", "after", "has_changed")
+        answer = {key: value for key, value in total.items() if key in keys}
         return answer | {"matches": total["count"]}
 
     async def _find(self, query: Query, overlay: Json, options: Json) -> Json:

@@ -10,6 +10,7 @@ import akshi_schema.files
 from akshi_schema.files import is_file
 from akshi_schema.plain import Mismatch
 from akshi_schema.record_defaults import generated_notes
+from akshi_schema.record_groups import GroupCollector
 from akshi_schema.record_limits import overrun_of
 from akshi_schema.record_queries import FieldCondition, TypedQuery, misfits_text, unchecked_text
 from akshi_schema.record_updates import RecordEdit, user_key
@@ -155,20 +156,26 @@ class Records[T]:
     @overload
     def count(self, *conditions: FieldCondition, by: None = None) -> int: ...
     @overload
-    def count(self, *conditions: FieldCondition, by: str | tuple[str, ...]) -> dict[Any, int]: ...
     def count(
-        self, *conditions: FieldCondition, by: str | tuple[str, ...] | None = None
+        self, *conditions: FieldCondition, by: str | tuple[str, ...], min_count: int = 1
+    ) -> dict[Any, int]: ...
+    def count(
+        self,
+        *conditions: FieldCondition,
+        by: str | tuple[str, ...] | None = None,
+        min_count: int = 1,
     ) -> int | dict[Any, int]:
         """Count the records that meet all conditions, and log how many do not fit the class.
 
         With `by`, return a dict from each value of that field to its count, in the order of `find`.
         A tuple of up to three fields gives tuples as keys. A list counts for each of its members.
+        With ``min_count=2``, the dict has only the values that several records share.
         """
         query = TypedQuery(self._codec, conditions)
-        request = {"conditions": query.conditions, **query.grouped_by(by)}
-        found = self._ask("count", **request, **query.options())
+        request = {"conditions": query.conditions, **query.grouped_by(by, min_count)}
+        found = self._total("count", request | query.options())
         self._log_misfits(query, found)
-        return int(found["count"]) if by is None else query.groups(by, found["groups"])
+        return int(found["count"]) if by is None else query.counts(by, found["groups"], min_count)
 
     def sum(
         self, field: str, *conditions: FieldCondition, by: str | tuple[str, ...] | None = None
@@ -180,11 +187,22 @@ class Records[T]:
         """
         query = TypedQuery(self._codec, conditions)
         request = {"field": query.summed(field), "conditions": query.conditions}
-        found = self._ask("sum", **request, **query.grouped_by(by), **query.options())
+        found = self._total("sum", request | query.grouped_by(by) | query.options())
         self._log_misfits(query, found)
         if by is None:
             return query.total(field, found["sum"])
         return query.groups(by, found["groups"], field)
+
+    def _total(self, verb: str, request: Json) -> Any:
+        """Return the answer, with the groups of all its pages."""
+        if "by" not in request:
+            return self._ask(verb, **request)
+        collector = GroupCollector()
+        while collector.add(page := self._ask(verb, **request, **collector.request())):
+            pass
+        if collector.warning:
+            task.log("warning", f"journal {self.journal!r}: {collector.warning}")
+        return page | {"groups": collector.groups}
 
     def _log_misfits(self, query: TypedQuery, total: Json) -> None:
         """Say how many records of a total `find` would skip. The node does not know the class."""

@@ -67,15 +67,32 @@ class TypedQuery:
             return float(exact)
         return exact if isinstance(stored, str) or types.is_only(Decimal) else stored
 
-    def grouped_by(self, by: GroupBy | None) -> Json:
-        """Return the request's key for `by`. It has none without groups, as in stored requests."""
+    def grouped_by(self, by: GroupBy | None, min_count: int = 1) -> Json:
+        """Return the request's keys for `by`. It has none without groups, as in stored requests."""
+        if type(min_count) is not int or min_count < 1:
+            raise Mismatch(("min_count", "expected a number of records, at least 1"))
         if by is None:
+            if min_count > 1:
+                raise Mismatch(("min_count", "applies only to groups, so pass `by` too"))
             return {}
         names = [by] if isinstance(by, str) else by
         is_listed = isinstance(names, tuple | list) and len(names) > 0
         if not (is_listed and all(isinstance(name, str) for name in names)):
             raise Mismatch(("by", "expected the name of a field, or a tuple of names"))
-        return {"by": [self._comparable(name).name for name in names]}
+        fields = [self._comparable(name) for name in names]
+        request: Json = {"by": [field.name for field in fields]}
+        # The node would drop 5 and "5" as two groups of one record, although the class may read
+        # both as one value. So the node applies the minimum only if the class converts no key.
+        if min_count > 1 and all(map(self._has_plain_keys, fields)):
+            request["min_count"] = min_count
+        return request
+
+    def _has_plain_keys(self, field: RecordField) -> bool:
+        return self._codec.kind is None or self._types(field).is_only(str)
+
+    def counts(self, by: GroupBy, groups: Iterable[Any], min_count: int) -> dict[Any, int]:
+        """Convert the node's groups, and keep those with at least `min_count` records."""
+        return {key: count for key, count in self.groups(by, groups).items() if count >= min_count}
 
     def groups(self, by: GroupBy, groups: Iterable[Any], summed: str = "") -> dict[Any, Any]:
         """Convert the node's groups. Those with equal keys, like "9.5" and "9.50", are added."""

@@ -2,6 +2,7 @@
 
 import shlex
 import threading
+from collections import Counter
 from contextlib import contextmanager, suppress
 from functools import partial
 from random import Random
@@ -10,7 +11,7 @@ import httpx
 import pytest
 
 from akshi_mesh.api.server import CALLS
-from akshi_mesh.client import NoNode
+from akshi_mesh.client import NoNode, connect
 from akshi_mesh.client.requests import RequestSender
 from akshi_mesh.features.records import operations as records
 from akshi_mesh.process.home import Home
@@ -252,3 +253,28 @@ def test_find_prints_a_line_for_each_group(office):
     lines = office.must(*find, "--by", "qty", "--count", "qty > 0").out
     assert lines.split() == ['zip="2000"', "qty=3", "count:", "1"]
     assert "--count" in office.type(*find).err
+
+
+@pytest.mark.filterwarnings("ignore:.*the groups overlap")
+def test_every_interface_returns_more_than_ten_thousand_groups(office):
+    lists = [[f"{part}-{n}" for n in range(510)] + ["twice"] * (part < 2) for part in range(20)]
+    wanted = Counter(member for members in lists for member in members)
+    with connect(home=office.home) as node:
+        people = node.records("people")
+        people.update_many({str(part): {"nid": members} for part, members in enumerate(lists)})
+        assert people.count(by="nid") == wanted
+        assert people.count(by="nid", min_count=2) == {"twice": 2}
+    find = ("records", "find", "people", "--count", "--by", "nid", "--json")
+    assert {row["by"]["nid"]: row["count"] for row in office.must(*find).objects} == wanted
+    assert office.must(*find, "--min-count", "2").objects == [{"by": {"nid": "twice"}, "count": 2}]
+
+    headers = {"authorization": f"Bearer {Home(office.home).api_token()}"}
+    transport = httpx.HTTPTransport(uds=str(Home(office.home).socket_path))
+    with httpx.Client(transport=transport, timeout=world.WAIT_S, headers=headers) as http:
+        url = f"http://node{CALLS}records_count"
+        body = {"journal": "people", "by": ["nid"]}
+        assert http.post(url, json=body).status_code == 400  # and not a part of the groups
+        first = http.post(url, json=body | {"limit": 10_000}).json()
+        last = http.post(url, json=body | {"after": first["after"]}).json()
+    assert {nid: count for (nid,), count in first["groups"] + last["groups"]} == wanted
+    assert last["after"] is None
