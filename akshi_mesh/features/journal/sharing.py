@@ -279,6 +279,7 @@ class JournalSharing:
                 would_follow=self.positions.may_follow(journal, peer),
                 is_declined=journal in hidden,
                 would_lead=self.positions.may_lead(journal, peer),
+                is_read_only=Mark.READ_ONLY in self.positions.marks(journal, peer),
             )
             for journal in self.mesh.journals.peers.offers_of(peer)
         ]

@@ -12,7 +12,7 @@ _EXTRAS: Final = {
     "writers": "pass on anyone's entries",
     "eraser": "erase anyone's records",
     "upstream": "erase records and remove writers",
-    "destroyer": "have this node destroy what it erased",
+    "destroyer": "destroy this node's entries after the undo time",
 }
 
 
@@ -27,7 +27,7 @@ def peer_rights(texts: Collection[str]) -> list[PeerRight]:
     """Describe permissions. Those that accompany a journal's share become part of its line.
 
     >>> [line.words for line in peer_rights(["eraser:notes", "journal:notes"])]
-    ["share the journal notes (and erase anyone's records)"]
+    ["read and write the journal notes (and erase anyone's records)"]
     """
     shared = {
         name

@@ -65,16 +65,21 @@ def right(text: str) -> str:
     """Describe a peer's permission.
 
     >>> right("a2a:clerk"), right("a2a:*"), right("journal:notes")
-    ('send tasks to clerk', 'send tasks to any agent', 'share the journal notes')
+    ('send tasks to clerk', 'send tasks to any agent', 'read and write the journal notes')
     """
     act, _, glob = text.partition(":")
+    journal = "any journal" if glob == "*" else f"the journal {glob}"
     match act:
         case "a2a":
             return f"send tasks to {'any agent' if glob == '*' else glob}"
         case "journal":
-            return "share any journal" if glob == "*" else f"share the journal {glob}"
+            return f"read and write {journal}"
         case "reader":
-            return "read any journal" if glob == "*" else f"read the journal {glob}"
+            return f"only read {journal}"
+        case "writers":
+            return f"pass on anyone's entries of {journal}"
+        case "keeper":
+            return f"store {journal} for this node, and pass it on"
         case "eraser":
             return f"erase anyone's records in the journal {glob}"
         case "destroyer":
@@ -82,7 +87,7 @@ def right(text: str) -> str:
         case "upstream":
             return f"erase records and remove writers in the journal {glob}"
         case "downstream":
-            return f"follow this node in the journal {glob}, and bring its own writers"
+            return f"share {journal} with the machines that it invites"
         case "inference":
             return "use any model" if glob == "*" else f"use the model {glob}"
         case _:

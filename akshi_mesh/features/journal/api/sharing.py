@@ -49,6 +49,7 @@ class JournalOffer:
         is_of_agent: whether an agent here writes to a journal of that name.
         would_follow: whether `accept` would make the peer this journal's upstream.
         would_lead: whether `share` would let the peer follow this node in the journal.
+        is_read_only: whether the peer would refuse this node's entries.
     """
 
     journal: str
@@ -57,6 +58,7 @@ class JournalOffer:
     would_follow: bool = False
     is_declined: bool = False
     would_lead: bool = False
+    is_read_only: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,7 +24,7 @@ from akshi_mesh.features.spend.operations import SpendInfo
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard.menu import used_journals
 from akshi_mesh.gateways.dashboard.pages.approvals import waiting
-from akshi_mesh.gateways.dashboard.pages.peers import row, short
+from akshi_mesh.gateways.dashboard.pages.peers import read_only_offers, row, short
 from akshi_mesh.gateways.dashboard.pages.tasks import paused
 from akshi_mesh.gateways.dashboard.view import Get, View
 from akshi_mesh.gateways.dashboard.wording import activity_lines
@@ -114,6 +114,7 @@ async def home(view: View) -> Response:
         knocks=view.knocks[:NAMED_MAX],
         knocks_left_out=max(0, len(view.knocks) - NAMED_MAX),
         offers=[(peer, journal) for peer in peers for journal in peer["offers"]],
+        read_only_offers=await read_only_offers(view),
         warnings=[
             warning
             for warning in node["warnings"]

@@ -121,6 +121,16 @@ def picture(rows: list[dict[str, Any]]) -> tuple[list[DrawnNode], int, int]:
     return drawn, own_y, own_y + _ROW + 40
 
 
+async def read_only_offers(view: View) -> set[tuple[str, str]]:
+    """Return the DID and the journal of each offer that would not let this node write."""
+    found = set()
+    for peer in view.node["peers"]:
+        if peer["offers"]:
+            offers = await view.call(journal_operations.offers, peer["did"])
+            found |= {(peer["did"], offer.journal) for offer in offers if offer.is_read_only}
+    return found
+
+
 async def peers(view: View) -> Response:
     knocks = view.knocks
     # Devices lists the owner's own, unless one of them waits for an answer here.
@@ -148,6 +158,7 @@ async def peers(view: View) -> Response:
         rights={entry.did: entry.allow for entry in trusted if entry.kind == "node"},
         approvers={entry.did for entry in trusted if entry.approves},
         fleets=fleets,
+        read_only_offers=await read_only_offers(view),
         invitations=await view.call(invite_operations.list_),
         **_choices(view),
     )

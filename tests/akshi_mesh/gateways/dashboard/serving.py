@@ -20,6 +20,7 @@ from akshi_mesh.features.channels import operations as channels_operations
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.devices import operations as devices_operations
 from akshi_mesh.features.inference import operations as inference_operations
+from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.peers import operations as peers_operations
 from akshi_mesh.features.records import operations as records_operations
@@ -58,6 +59,7 @@ NOTHING_SPENT = SpendInfo(
     ledger=(),
 )
 QUIET = {
+    journal.offers: [],
     node_operations.status: STATUS,
     approvals_operations.list_: [],
     approvals_operations.attend: {"note": ""},

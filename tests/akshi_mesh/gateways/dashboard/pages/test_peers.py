@@ -9,6 +9,8 @@ from akshi_mesh.features.peers import operations as peers
 from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.gateways.dashboard.pages.peers import DRAWN_MAX, picture, row
+from akshi_mesh.gateways.dashboard.wording import right
+from identity.permissions import ACTS
 from tests.akshi_mesh.gateways.dashboard.pages.world import LINE, PEER, hostile_node, peer
 from tests.akshi_mesh.gateways.dashboard.serving import STATUS, serving
 
@@ -129,7 +131,12 @@ async def test_peer_permissions_are_described_in_plain_language() -> None:
         for path in ("/peers", f"/peers/{PEER}"):
             text = (await browser.ask(path)).text
             assert "send tasks to clerk" in text
-            assert "share the journal notes" in text
+            assert "read and write the journal notes" in text
+
+
+@pytest.mark.parametrize("act", ACTS)
+def test_every_permission_has_words(act) -> None:
+    assert ":" not in right(f"{act}:notes")
 
 
 async def test_peer_page_removes_and_adds_permission() -> None:
@@ -216,4 +223,4 @@ async def test_confirmation_of_an_offer_says_whether_the_peer_may_follow(would_l
     async with serving(api) as browser:
         await browser.log_in()
         text = (await browser.ask(f"/peers/{PEER}")).text
-    assert ("follow this node in the journal notes" in text) == would_lead
+    assert ("notes with the machines that it invites" in text) == would_lead

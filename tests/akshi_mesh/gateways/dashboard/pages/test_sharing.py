@@ -33,6 +33,46 @@ def commands(page):
     return [shlex.split(html.unescape(command)) for command in found]
 
 
+async def offer(sharer, receiver, journal, **options):
+    await sharer.node.call(journals.append, journal, "first")
+    await sharer.node.call(journals.share, journal, receiver.name, **options)
+    await until(lambda: info_of(receiver, journal).get("offered_by"))
+
+
+@pytest.mark.parametrize("read_only", [True, False])
+async def test_offer_says_whether_it_is_read_only_and_then_has_no_form(tmp_path, read_only):
+    async with nodes(tmp_path, office="", shop="") as (office, shop), browsing(shop) as browser:
+        await shop.link(office)
+        await offer(office, shop, "prices", read_only=read_only)
+        home = words(await browser.ask("/"))
+        assert ("read-only" in home, "read and write it" in home) == (read_only, not read_only)
+        assert ("read-only" in words(await browser.ask("/peers"))) == read_only
+        page = await browser.ask(page_of(office))
+        assert ("read-only" in words(page)) == read_only
+        await press(browser, page, "Accept", journal="prices")
+        await wait_entries(shop, 1)
+        journal = words(await browser.ask("/journals/prices"))
+        assert ("Write an entry" in journal, "only read" in journal) == (not read_only, read_only)
+
+
+async def test_journal_has_one_row_of_permissions_whose_button_ends_the_sharing(tmp_path):
+    async with nodes(tmp_path, office="", shop="") as (office, shop), browsing(office) as browser:
+        await shop.link(office)
+        office.node.trust.add(str(shop.node.did), allow=[f"downstream:{JOURNAL}", "writers:old"])
+        page = await browser.ask(page_of(shop))
+        rows = re.findall('name="right" value="(.*?)"', page.text)
+        assert rows == [f"journal:{JOURNAL}", "writers:old"]
+        for text in (words(page), words(await browser.ask("/peers"))):
+            assert f"read and write the journal {JOURNAL}" in text
+            assert "writers:" not in text
+        await press(browser, page, "Revoke", right=rows[0])
+        assert not info_of(office, JOURNAL).get("shares")
+        page = await browser.ask(page_of(shop))
+        assert re.findall('name="right" value="(.*?)"', page.text) == ["writers:old"]
+        page = await press(browser, page, "Revoke", right="writers:old")
+        assert "connect, nothing else" in words(page)
+
+
 async def test_gap_names_a_removed_writer_and_the_command_that_keeps_it_out(tmp_path):
     configs = {"top": "", "depot": "", "laptop": ""}
     async with nodes(tmp_path, **configs) as (top, depot, laptop), browsing(top) as browser:
