@@ -26,6 +26,7 @@ from tomlkit.items import AoT, Array, InlineTable, Item, String, StringType, Tab
 from akshi_mesh.config.labels import default_rules, has_labels
 from akshi_mesh.config.load import DiskFiles, read_config
 from akshi_mesh.config.model import Config
+from akshi_mesh.config.stale_rules import StaleRule, drop_rules, revived_rules, stale_rules
 from akshi_mesh.config.toml_text import KeyPath, decode_text, parse_toml
 from akshi_mesh.errors import UsageError
 from identity.files import replace_file
@@ -45,7 +46,8 @@ class ConfigEdit:
         self.values: dict[str, Any] = parse_toml(text, file=path.name)[0]  # with the changes
         self._values_read = self.values  # no copy needed: edits replace `values`
         self._line_end = "\r\n" if "\r\n" in text else "\n"
-        self._text = text.replace("\r\n", "\n")
+        self._text = self._text_read = text.replace("\r\n", "\n")
+        self.dropped_rules: tuple[str, ...] = ()  # the standing rules that `write` has deleted
 
     def agent(self, name: str) -> KeyPath:
         """Return the key path of the agent `name`, such as ``("agents", 2)``.
@@ -129,11 +131,16 @@ class ConfigEdit:
     def write(self) -> Config:
         """Atomically replace the file, and return the new configuration.
 
+        The standing rules that rest on a permission which this edit revokes are deleted too.
+
         Raises:
             UsageError: The result is invalid, or the file was modified concurrently or is not
                 writable. The file is left unchanged.
         """
         config = self.check()
+        if dropped := drop_rules(self, self._stale_rules(config)):
+            self.dropped_rules = tuple(dict.fromkeys(rule.text for rule in dropped))
+            config = self.check()
         if self._read() != self._data:
             raise UsageError(f"{self.path} was modified by another process; run the command again")
         mark = codecs.BOM_UTF8 if self._data.startswith(codecs.BOM_UTF8) else b""
@@ -144,6 +151,16 @@ class ConfigEdit:
             raise UsageError(f"{self.path}: {failure.strerror}") from failure
         self._data = data
         return config
+
+    def _stale_rules(self, after: Config) -> list[StaleRule]:
+        original = copy.copy(self)
+        original.values = self._values_read
+        original._text = self._text_read
+        try:
+            before = original.check().agents
+        except UsageError:  # this edit repairs the file; a reload compares with the running agents
+            return []
+        return [*stale_rules(before, after.agents), *revived_rules(original, before, after.agents)]
 
     def undo(self) -> None:
         """Restore the file's original contents, unless it was modified after `write`."""

@@ -26,6 +26,7 @@ if TYPE_CHECKING:  # tomlkit is slow to import, and most runs change nothing
     from akshi_mesh.config.model import Config
     from akshi_mesh.process.home import Home
     from akshi_mesh.transport.broker_url import BrokerUrl
+    from sandbox.agent_spec import AgentSpec
 
 # An edit takes milliseconds. Anyone who can read the file can also lock it, so after this timeout
 # the edit proceeds without the lock. `ConfigEdit.write` still detects concurrent changes.
@@ -52,6 +53,28 @@ def changing(path: Path) -> Iterator[ConfigEdit]:
         yield edit
         if edit.is_changed:
             edit.write()
+
+
+def delete_stale_rules(
+    path: Path, running: Iterable[AgentSpec], in_file: Iterable[AgentSpec]
+) -> list[str]:
+    """Delete the standing rules whose permissions were removed from the file by hand. Blocks.
+
+    Return a note for the owner on each rule. A file that cannot be written keeps its rules, because
+    that must not hold up the revocation.
+    """
+    from akshi_mesh.config.stale_rules import drop_rules, stale_rules
+
+    if not (stale := stale_rules(running, in_file)):
+        return []
+    dropped = []
+    outcome = "was deleted along with its permission"
+    try:
+        with changing(path) as edit:
+            dropped = drop_rules(edit, stale)
+    except OperatorError as failure:
+        outcome = f"has lost its permission, and should be deleted by hand: {failure}"
+    return [f"the rule {rule.text!r} of {rule.agent} {outcome}" for rule in dropped]
 
 
 def commit(edit: ConfigEdit) -> None:

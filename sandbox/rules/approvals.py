@@ -66,6 +66,7 @@ QUORUM_MAX: Final = 9
 WHY_BYTES_MAX: Final = 1_024  # the label warning sent as text to older nodes
 SCOPES_MAX: Final = 256  # entries per `allow` list
 DEPLOYMENT: Final = "deploy"  # the function name prefix of deployment requests
+REVOKED: Final = "its permission was revoked"  # stored with a withdrawn request, and compared
 DECISION: Final = "task.decide"  # the function of `akshi.approval`
 _SUBJECT_LABEL: Final = b"akshi-mesh/approval-subject/1\0"
 _NONCE_LABEL: Final = b"akshi-nonce 1"  # a BLAKE2b personalization is limited to 16 bytes

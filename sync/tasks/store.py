@@ -878,6 +878,12 @@ def _update_of_sent(*fields: str) -> str:
     return f"UPDATE tasks_sent SET {changes} WHERE id = ?"
 
 
+def count_unfinished(database: SqlConnection, agent: str) -> int:
+    """Return how many tasks a local agent has yet to finish, including parked and paused ones."""
+    sql = "SELECT count(*) FROM tasks_received WHERE finished_ms IS NULL AND agent = ?"
+    return int(database.value(sql, (agent,))) if database.has_table("tasks_received") else 0
+
+
 def _message_key(peer: bytes, agent: str, message_id: str) -> bytes:
     """Return a short hash of these values, so that the index stays small.
 

@@ -107,6 +107,8 @@ def deny(
     verb = "write to" if write else "mount" if mount else "use"
     rights = [*(f"{verb} {text}" for text in texts), *(["spend money"] if budget else [])]
     session.answer(taken, text=f"{name} may not {', '.join(rights)}")
+    for rule in taken.rules:
+        output.note(f"deleted the standing rule {shlex.quote(rule)}, which depended on that")
     for right in taken.overlapping:
         output.note(f"{name} may still use {right}")
     if mount:

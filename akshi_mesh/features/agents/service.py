@@ -334,6 +334,7 @@ class StoppedAgents:
     components: ApprovedComponents
     files: AgentFiles | None = field(default=None, kw_only=True)  # only `pack` and `purge` need it
     conversations: ConversationTable | None = field(default=None, kw_only=True)  # for `purge`
+    count_open: Callable[[str], int] = field(default=lambda _: 0, kw_only=True)  # an agent's tasks
     local: EditedNode = field(init=False)  # edits runtime.toml; set after construction
 
     async def pack(
@@ -816,6 +817,11 @@ def build_offline(node: StoppedNode) -> StoppedAgents:
             Path(spec.path), spec.memory_mb, features=spec.allowed_features, minimum=minimum
         )
 
+    def count_open(name: str) -> int:
+        from sync.tasks.store import count_unfinished
+
+        return count_unfinished(node.database, name)
+
     def forget(name: str) -> None:
         specs.pop(name, None)
         log_store.LogStore(node.database).delete_agent(name)
@@ -824,7 +830,11 @@ def build_offline(node: StoppedNode) -> StoppedAgents:
     specs = {spec.name: spec for spec in node.config.agents}
     components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
     agents = StoppedAgents(
-        specs, components, files=files_offline(node), conversations=ConversationTable(node.database)
+        specs,
+        components,
+        files=files_offline(node),
+        conversations=ConversationTable(node.database),
+        count_open=count_open,
     )
     records = AgentRecords(node.database, node.home)
     if not node.database.is_read_only:

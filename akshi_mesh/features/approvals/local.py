@@ -39,6 +39,7 @@ from sandbox.errors import (
 from sandbox.pacing.signal import Signal
 from sandbox.ports import AuditPort
 from sandbox.rules.approvals import (
+    REVOKED,
     Approval,
     ApprovalState,
     Decision,
@@ -91,6 +92,7 @@ class LocalApprovals:
     prompts: PromptFiles | None = None  # stores the prompts that requests only summarize
     may_have_run: Callable[[bytes], bool] = lambda _: False  # whether a restore paused a task
     spec_of: Callable[[str], AgentSpec | None] = lambda _: None  # an agent's current settings
+    is_revoked: Callable[[Approval], bool] = lambda _: False  # its call is no longer permitted
 
     def __post_init__(self) -> None:
         self.table = ApprovalStore(self.database)
@@ -118,6 +120,7 @@ class LocalApprovals:
         if self.prompts is not None:
             with contextlib.suppress(StorageUnavailable):
                 self.prompts.keep_only({approval.id for approval in self.table.open()})
+        self.withdraw_revoked()  # while the node was stopped
         task_status.started()
         while True:
             try:
@@ -153,6 +156,9 @@ class LocalApprovals:
             if _is_ahead(approval, now_ms) and approval.is_open:
                 self.expire()
                 continue
+            if approval.is_open and self.is_revoked(approval):  # while the call was queued
+                self.withdraw_call(approval.task_id, approval.number, REVOKED)
+                return Withdrawn(REVOKED)
             decision = approval.at(now_ms).decision
             if decision == Withdrawn(CLOCK_CORRECTED):
                 again = await self._wait_asked(question)
@@ -267,6 +273,17 @@ class LocalApprovals:
                 if row.number == number:
                     changed.append(self._keep(row.withdrawn(why, now_ms=self.clock.ms())))
         self._changed.notify()  # the call may have reserved a place that the next one can take
+
+    def withdraw_revoked(self) -> None:
+        """Cancel the open requests whose calls are no longer permitted.
+
+        If that cannot be stored, they stay open, and the gate refuses them after an approval.
+        """
+        with contextlib.suppress(StorageUnavailable, AuditUnavailable):
+            if rows := list(filter(self.is_revoked, self.table.open())):
+                with self._changes() as changed:
+                    now_ms = self.clock.ms()
+                    changed += [self._keep(row.withdrawn(REVOKED, now_ms=now_ms)) for row in rows]
 
     def has_unused(self, task_id: bytes, number: int) -> bool:
         """See `ApprovalPort.has_unused`."""

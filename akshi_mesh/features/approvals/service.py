@@ -29,6 +29,7 @@ from akshi_mesh.features.approvals.operations import ApprovalChange, ApprovalInf
 from akshi_mesh.features.approvals.operators import Operators
 from akshi_mesh.features.approvals.remote import SCHEMA as SEEN_SCHEMA
 from akshi_mesh.features.approvals.remote import OperatorNotifier, RemoteApprovals
+from akshi_mesh.features.approvals.revoked import is_revoked
 from akshi_mesh.features.approvals.rules import RuleFile, documents_rule
 from akshi_mesh.features.approvals.saved_rules import remove_rule, rules_by
 from akshi_mesh.features.approvals.store import SCHEMA as TABLE_SCHEMA
@@ -344,6 +345,7 @@ def build(node: NodeContext) -> ApprovalService:
     node.task_erased.append(erase)
     service.local.may_have_run = may_have_run
     service.local.spec_of = node.agents.get
+    service.local.is_revoked = partial(is_revoked, node, service.views)
     service.views.redact = node.cleaned
     service.views.blobs = lambda: node.ports.blobs
     service.views.schedule_of = lambda task_id: node.schedule.describe_run(task_id)
@@ -354,4 +356,6 @@ def build(node: NodeContext) -> ApprovalService:
     node.warnings.append(service.operators.warnings)
     node.trust.listen(lambda *_: service.notify_new_operators())
     node.follow(lambda config: service.change(config.approval))
+    node.follow(lambda _: service.local.withdraw_revoked(), after_agents=True)
+    node.agent_added.append(lambda _: service.local.withdraw_revoked())
     return service

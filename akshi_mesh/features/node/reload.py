@@ -9,6 +9,7 @@ Running tasks finish under the old configuration, but `gate.decide` denies revok
 import re
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field, fields, is_dataclass
+from pathlib import Path
 from typing import Any, Final
 
 import structlog
@@ -19,6 +20,7 @@ from akshi_mesh.config.model import Config
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.feature import each
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
+from akshi_mesh.process.config_change import delete_stale_rules
 from akshi_mesh.storage.audit_log import AuditLog
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable
@@ -74,21 +76,31 @@ class ConfigReload:
         """
         async with self._one_at_a_time:
             before = self.running()
-            after = await self._file()
-            found = changes(before, after)
-            late = [
-                f"{change.subject} {change.setting}" for change in found if _needs_restart(change)
-            ]
-            if late:
-                why = f"{', '.join(late)} can only change when the node starts"
-                raise Denied(
-                    f"could not reload, so nothing has changed: {why}", hint="akshi-node restart"
+            after, found = await self._applicable(before)
+            rule_notes = []
+            if after.source is not None:
+                rule_notes = await trio.to_thread.run_sync(
+                    delete_stale_rules, Path(after.source), before.agents, after.agents
                 )
-            self.check(after)
+            if rule_notes:
+                after, found = await self._applicable(before)
             self._record(found)
             await self.apply(after)
             log.info("config.reloaded", changes=len(found))
-            return Reloaded(tuple(found), tuple(map(str, after.notes)))
+            return Reloaded(tuple(found), (*rule_notes, *map(str, after.notes)))
+
+    async def _applicable(self, before: Config) -> tuple[Config, list[ConfigChange]]:
+        """Return the file's configuration and its changes. Raises BadRequest or Denied."""
+        after = await self._file()
+        found = changes(before, after)
+        late = [f"{change.subject} {change.setting}" for change in found if _needs_restart(change)]
+        if late:
+            why = f"{', '.join(late)} can only change when the node starts"
+            raise Denied(
+                f"could not reload, so nothing has changed: {why}", hint="akshi-node restart"
+            )
+        self.check(after)
+        return after, found
 
     async def checked(self) -> Config:
         """Read and validate runtime.toml without applying it. Raises BadRequest or Denied."""

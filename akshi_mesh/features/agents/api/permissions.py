@@ -56,7 +56,8 @@ class RightsGiven:
 class RightsTaken:
     """The permissions that were removed from the configuration file `file`.
 
-    `overlapping` has the remaining permissions that still allow some of the same calls.
+    `overlapping` has the remaining permissions that still allow some of the same calls. `rules` has
+    the standing rules that were deleted, because they rested on the revoked permissions.
     """
 
     agent: str
@@ -64,6 +65,7 @@ class RightsTaken:
     budget: bool
     file: str
     overlapping: tuple[str, ...] = ()
+    rules: tuple[str, ...] = ()
 
 
 operations = Operations("agents")

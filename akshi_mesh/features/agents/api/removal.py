@@ -45,10 +45,14 @@ operations = Operations("agents")
 async def references(
     agents: StoppedAgents, agent: str, *, purge: bool = False
 ) -> list[AgentReference]:
-    """List the permissions, schedules, secrets and agents that refer to an agent."""
+    """List the unfinished tasks, permissions, schedules, secrets and agents that name an agent."""
     from akshi_mesh.features.agents.changes import remove
 
-    return await agents.local.run(remove.references, agent, purges=purge)
+    found = await agents.local.run(remove.references, agent, purges=purge)
+    if count := agents.count_open(agent):
+        tasks = "1 unfinished task" if count == 1 else f"{count:,} unfinished tasks"
+        found.insert(0, AgentReference(f"{tasks}, which will fail"))
+    return found
 
 
 @operations.reads(offline=True)

@@ -186,7 +186,7 @@ def deny(node: EditedNode, agent: str, path: str, *, write: bool) -> RightsTaken
     node.reload()
     if not write:
         _delete_key(node, agent, secret)
-    return RightsTaken(agent, (path,), False, str(edit.path))
+    return RightsTaken(agent, (path,), False, str(edit.path), rules=edit.dropped_rules)
 
 
 def _drop_table(edit: ConfigEdit, agent: str, path: str) -> None:

@@ -21,6 +21,7 @@ from akshi_mesh.features.agents.changes.private_sources import rules_to_report
 from akshi_mesh.features.agents.default_labels import are_labels_due, is_undecided, unlabeled_data
 from akshi_mesh.features.agents.operations import (
     AskableAgent,
+    GrantWarning,
     RightsGiven,
     RightsTaken,
 )
@@ -94,6 +95,9 @@ def allow(
     warnings = warnings_for(node.home, edit.check().agents, name, texts, listings)
     if texts:
         warnings += database_warnings(name, rules_to_report(node, edit.check().agent(name)))
+    for rule in edit.dropped_rules:
+        why = f"deleted the standing rule {rule!r}, which was left from an earlier permission"
+        warnings += (GrantWarning(why, f"akshi-node agents caps {name}"),)
     return RightsGiven(
         name, tuple(texts), daily, str(edit.path), pinned, warnings, documents, has_new_labels
     )
@@ -238,7 +242,7 @@ def deny_writing(
                 raise UsageError(f"{min(unknown)} is not writable for {name}")
             _keep_folders(edit, edit.agent(name), "writable", writable - folders)
     node.reload()
-    return RightsTaken(name, tuple(texts), budget, str(edit.path))
+    return RightsTaken(name, tuple(texts), budget, str(edit.path), rules=edit.dropped_rules)
 
 
 def set_budget(edit: ConfigEdit, name: str, budget: str) -> str:
@@ -442,7 +446,9 @@ def deny(
         revoked = [*texts, BUDGET] if budget else texts
         node.on_loop(_keep_denials, node.records, name, spelled(revoked))
     node.reload()
-    return RightsTaken(name, tuple(texts), budget, str(edit.path), tuple(overlapping))
+    return RightsTaken(
+        name, tuple(texts), budget, str(edit.path), tuple(overlapping), edit.dropped_rules
+    )
 
 
 def _keep_denials(records: AgentRecords, name: str, rights: set[str]) -> None:

@@ -44,7 +44,7 @@ from akshi_mesh.features.agents.running.subtasks import TaskAdapter
 from akshi_mesh.features.agents.running.task_codes import TaskCodes
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
 from akshi_mesh.process.advisories import note_features
-from akshi_mesh.process.config_change import config_file
+from akshi_mesh.process.config_change import config_file, delete_stale_rules
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.home import shared_cache
 from akshi_mesh.process.machine_clock import now, settled_ms, wall_ms
@@ -72,6 +72,7 @@ from sandbox.runtimes.wasm.zygote import Zygote
 from sync.errors import StorageUnavailable
 from sync.tasks.events import AgentReady, AgentRemoved
 from sync.tasks.running import Recordings
+from sync.tasks.store import count_unfinished
 
 log = structlog.get_logger()
 
@@ -506,6 +507,16 @@ class AgentHost:
                 on_stopped(name)
 
         in_file = ConfiguredAgents(lambda: node.config, node.read_config, node.home)
+
+        def configured(name: str) -> AgentSpec | None:
+            spec = in_file.find(name)
+            running = node.agents.get(name)
+            if spec is None or running is None:
+                return spec
+            for note in delete_stale_rules(config_file(node.config, node.home), [running], [spec]):
+                log.warning("config.stale_rule", why=note)
+            return in_file.find(name)
+
         service = AgentService(
             node.agents,
             self._components,
@@ -515,6 +526,7 @@ class AgentHost:
                 node.home, lambda: node.key, lambda: node.cleaned, self.databases.release
             ),
             conversations=node.tasks.conversations,
+            count_open=partial(count_unfinished, node.database),
             did_of=lambda name: node.agent_keys[name].did,
             audit=node.audit,
             unfinished=node.tasks.received.unfinished,
@@ -524,7 +536,7 @@ class AgentHost:
             saved_stops=self._records.stopped,
             on_removed=self._end_removed,
             schedules=lambda: node.schedule.rules_by_agent(),
-            configured=in_file.find,
+            configured=configured,
             run_agent=self._run_agent,
             prepare_draft=self._prepare_draft,
             cleaned=node.cleaned,

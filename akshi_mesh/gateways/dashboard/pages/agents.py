@@ -294,6 +294,9 @@ async def deny(view: View) -> Response:
     flash = f"{name} may no longer {does}."
     if others := ", ".join(map(capability, taken.overlapping)):
         flash = f"Revoked, but {name} may still use {others}."
+    if taken.rules:
+        rules = "this standing rule" if len(taken.rules) == 1 else "these standing rules"
+        flash += f" That also deleted {rules}: {'; '.join(taken.rules)}."
     return view.go(f"/agents/{name}", flash=flash)
 
 

@@ -1,0 +1,61 @@
+"""Find the open approval requests whose calls their agents may no longer make."""
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.approvals.operations import ApprovalInfo
+from akshi_mesh.features.approvals.rules import scope_of
+from akshi_mesh.features.approvals.views import ApprovalViews
+from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec, fingerprint
+from sandbox.capabilities.a2a import AgentAddress
+from sandbox.capabilities.base import Resolve
+from sandbox.capabilities.standing import grounds
+from sandbox.errors import MalformedInput
+from sandbox.rules.approvals import Approval, digest_of
+from sandbox.rules.endpoint import METHODS, Url
+
+if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+
+
+def is_revoked(node: NodeContext, views: ApprovalViews, approval: Approval) -> bool:
+    """Return whether the agent has lost the permission for a request since it was made."""
+
+    def resolve(petname: str) -> str | None:
+        trusted = node.trust.store.by_petname(petname)
+        return str(trusted.did) if trusted else None
+
+    # Decisions and deployments have no policy hash, and need no permission of the agent.
+    policy_hash = approval.subject.policy_hash
+    agent = node.agents.get(approval.subject.agent)
+    if not policy_hash or agent is None or policy_hash == digest_of(fingerprint(agent)):
+        return False
+    return has_lost_permission(views.find(approval.id), agent, resolve=resolve)
+
+
+def has_lost_permission(info: ApprovalInfo, agent: AgentSpec, *, resolve: Resolve) -> bool:
+    """Return whether the settings `agent` certainly refuse the call of a local request.
+
+    In doubt the request stays, since the gate checks the call again after an approval.
+    """
+    capability = info["capability"]
+    if info["price"] and agent.spend is None and not agent.world:  # else an assistant may pay
+        return True
+    scope = ""
+    with suppress(Denied, MalformedInput):  # no rule describes this call
+        scope = scope_of(info)
+    found = grounds(agent, capability, scope)
+    verb, _, target = scope.partition(" ")
+    # A scope is wider than its call, which has one path and one node.
+    with suppress(MalformedInput):
+        if capability == Capability.HTTP_FETCH and verb in METHODS:
+            url = Url.parse(info["target"])
+            return not (found and any(rule.covers(url, verb) for rule in agent.endpoints))
+        if capability == Capability.A2A and "/" in target:
+            dids = {
+                AgentAddress(node, "any").did(me=info["node"], resolve=resolve) for node in found
+            }
+            return target.partition("/")[0] not in dids
+    return not found
