@@ -190,6 +190,9 @@ class SyncEngine:
         tasks.lifetimes.peer_lacks_support.fill(
             partial(self.support.lacks, feature=Feature.TASK_EXTENSION)
         )
+        journals.cut_off.understands.fill(
+            partial(self.support.supports, feature=Feature.JOURNAL_CUT_OFF)
+        )
         # Returns True to drop a verified envelope for now, as if it had been lost (ADR 0028). It is
         # called for cancellations and for envelopes that may refer to a blob.
         self.defer_until_blobs_arrive: Hook[[bytes, envelope.Envelope], bool] = Hook(

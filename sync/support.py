@@ -46,6 +46,7 @@ class Feature(Enum):
     """
 
     TASK_EXTENSION = ("task-extension", "let a task wait beyond its signed expiry")
+    JOURNAL_CUT_OFF = ("journal-cut-off", "learn that its branch of a tree is cut off")
 
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name

@@ -103,6 +103,7 @@ class PeerInfo(TypedDict):
             `compared_ms`. Until a journal is compared after a start, only this node's entries
             count, and it is null if none is known to be missing.
         unaccepted: Journals that this node offers and the peer has not accepted.
+        ended: Journals that this node offers, and that the peer once synced but no longer shares.
         gaps: What either node has lost, lacks or leaves out of the journals that both share.
         comparison: Whether both nodes show the `same` entries or `different` ones. It is `pending`
             if they have not compared since the last change, and null if they share no journal.
@@ -138,6 +139,7 @@ class PeerInfo(TypedDict):
     entries_behind: NotRequired[int | None]
     compared_ms: NotRequired[int | None]
     unaccepted: NotRequired[list[str]]
+    ended: NotRequired[list[str]]
     refused_journals: NotRequired[list[str]]
     gaps: NotRequired[list[PeerGap]]
     comparison: NotRequired[ComparisonResult | None]
@@ -248,7 +250,8 @@ class JournalInfo(TypedDict):
     `shared_with` lists the connected peers that sync it. `offered_by` lists the peers that would
     sync it after `journal accept`. `shares` lists everyone who may sync it, connected or not.
     `scope` is only the setting in runtime.toml, and is "local" if there is none.
-    `is_kept_local` is set if runtime.toml says "local", which rules out sharing.
+    `is_kept_local` is set if runtime.toml says "local", which rules out sharing. `ended_by` lists
+    the peers that once synced it, and have ended their share.
     """
 
     name: str
@@ -261,6 +264,7 @@ class JournalInfo(TypedDict):
     frozen: int
     warnings: NotRequired[list[JournalGap]]
     is_kept_local: NotRequired[bool]
+    ended_by: NotRequired[list[str]]
 
 
 class SandboxInfo(TypedDict):

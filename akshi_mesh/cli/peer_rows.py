@@ -59,6 +59,9 @@ def describe_peer(peer: PeerInfo) -> str:
     parts += (gap["text"] for gap in peer.get("gaps", ()))
     if unaccepted := peer.get("unaccepted"):
         parts.append(f"has not accepted {', '.join(unaccepted)}")
+    cut_off = {gap.get("journal") for gap in peer.get("gaps", ()) if gap.get("kind") == "cut-off"}
+    if ended := [journal for journal in peer.get("ended", ()) if journal not in cut_off]:
+        parts.append(f"no longer shares {', '.join(ended)}")
     if refused := peer.get("refused_journals"):
         parts.append(f"refuses this node's entries in {', '.join(refused)}")
     return "; ".join(parts)

@@ -70,6 +70,7 @@ from sync.journal.tables.writes import note_returned
 from sync.journal.tallies import JournalTallies
 from sync.journal.terms import JournalNode, LinkTerms
 from sync.journal.transfer import EntryTransfer
+from sync.journal.tree.cut_off import CutOffBranches
 from sync.journal.tree.removal import Removal
 from sync.journal.tree.trees import JournalTrees
 from sync.journal.wants import Wants
@@ -156,6 +157,8 @@ class JournalEngine(JournalWriter):
         self.trees.attach(self.erasures, self._sign_rulings)
         self._sharing.admission.is_tree_link.fill(self.trees.is_tree_link)
         self._sharing.tree_marks.fill(self.trees.marks_for)
+        self.cut_off = CutOffBranches(self.store.differences, self.trees)
+        self._sharing.cut_off_for.fill(self.cut_off.to_tell)
         self.patches.is_retired_in_tree.fill(self.trees.is_retired)
 
     @property
@@ -552,7 +555,14 @@ class JournalEngine(JournalWriter):
         self.retention.relay.note_request(link)
         self.trees.note_terms(link.peer, terms)
         effects = self._after_trees() if self.trees.is_policy_stale else []
-        return effects + self._reconciler.on_names(link, message.names)
+        changed = self.cut_off.note_names(link, message)
+        effects += self._reconciler.on_names(link, message.names)
+        for journal in changed:
+            self.tallies.on_change(journal)  # wakes the streams, which report notices
+        # The first `Names` on a link may have been sent before the peer's features were known.
+        if changed or link.my_terms.cut_off != self.cut_off.to_tell(link):
+            effects += self.update_terms()
+        return effects
 
     def _on_ask_applied(self, link: JournalLink, log_id: bytes) -> list[Effect]:
         below = self.confirmations.pass_down(link, log_id, self._sharing.links)

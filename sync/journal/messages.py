@@ -110,11 +110,12 @@ class Names(Record):
     marks: Annotated[bytes, 5, OPTIONAL, Length(0, NAMES_MAX)] = b""
     permits: Annotated[Pairs, 6] = ()
     writers: Annotated[Pairs, 7] = ()
+    cut_off: Annotated[tuple[str, ...], 8, OPTIONAL, Length(0, NAMES_MAX)] = ()
 
     def check(self) -> None:
         for name in self.names:
             check_name(name)
-        for key in ("only_own", "for_devices", "all_writers"):
+        for key in ("only_own", "for_devices", "all_writers", "cut_off"):
             if not set(getattr(self, key)) <= set(self.names):
                 raise JournalError(
                     f"the field {key!r} lists a journal that is not in the field 'names'"

@@ -11,6 +11,7 @@ from sync.journal.progress import Backlog, PeerProgress
 from sync.journal.sharing import Sharing
 from sync.journal.store import JournalStore
 from sync.journal.summaries import FIRST_LOG, LAST_LOG
+from sync.journal.terms import Mark
 
 FORMER_LINKS_MAX: Final = 256  # disconnected peers whose progress is kept
 # The most logs that `backlog` scans, which takes about 1 ms. It runs on the event loop for every
@@ -97,6 +98,17 @@ class JournalPeers:
         # Digests omit the refused logs, but the peer is still missing their entries.
         entries += sharing.refused_entries(link)
         return Backlog(entries, progress.compared_ms, unaccepted, refused)
+
+    def ended(self, peer: bytes) -> list[str]:
+        """Return the journals that `peer` once synced and no longer shares, unlike this node."""
+        marks = self._store.differences.marks_of(peer)
+        ended = {journal for journal, bits in marks.items() if Mark.ENDED in bits}
+        link = self._sharing.links.get(peer) or self.former.get(peer)
+        if link and link.theirs is not None and len(link.theirs) < NAMES_MAX:  # else crowded out
+            sql = "SELECT 1 FROM journal_peers WHERE journal = ? AND peer = ?"
+            missing = set(link.mine) - link.theirs
+            ended |= {name for name in missing if self._store.database.value(sql, (name, peer))}
+        return sorted(journal for journal in ended if self._policy.may_sync(peer, journal))
 
     def offered(self, journal: str) -> dict[bytes, bool]:
         """Return the connected peers, and whether each one shares `journal` with this node."""

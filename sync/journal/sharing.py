@@ -59,6 +59,7 @@ class Sharing:
         # Called in a transaction when what is shared with a peer may have changed.
         self.on_change: Hook[[bytes], None] = Hook(lambda _peer: None)
         self.tree_marks: Hook[[str, bytes], Mark] = Hook(lambda _journal, _peer: Mark(0))
+        self.cut_off_for: Hook[[JournalLink], frozenset[str]] = Hook(lambda _link: frozenset())
         self.tree = PushTree(me)
         self.admission = Admission(store, policy, members, me=me, network=network)
         self.links: dict[bytes, JournalLink] = {}
@@ -146,6 +147,7 @@ class Sharing:
             tree_marks=frozenset(
                 (name, marks) for name in link.mine if (marks := self.tree_marks(name, peer))
             ),
+            cut_off=self.cut_off_for(link),
         )
 
     def _full_journals(self, link: JournalLink) -> frozenset[str]:

@@ -30,9 +30,13 @@ class Mark(IntFlag):
     DOWNSTREAM = 32  # the receiver is, or may become, a downstream of the sender
     ERASER = 64  # that downstream may erase whole records
     REFUSED = 128  # the sender has refused a ruling from that downstream
+    # These two are only stored with a peer's marks, and are not part of the byte.
+    ENDED = 256  # the upstream no longer lists the journal
+    CUT_OFF = 512  # the sender lists it in `Names.cut_off`
 
 
 TREE_MARKS: Final = Mark.UPSTREAM | Mark.DOWNSTREAM | Mark.ERASER | Mark.REFUSED
+CUT_OFF_MARKS: Final = Mark.ENDED | Mark.CUT_OFF
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +52,7 @@ class LinkTerms:
             their logs. The two ends of the link are never strangers, and are not listed.
         full: The journals in which the peer's own entries do not fit in its quota on the node.
         tree_marks: The `TREE_MARKS` of each journal that has any.
+        cut_off: The journals in which the node's branch, with the peer, is cut off from the top.
     """
 
     read_only: frozenset[str] = frozenset()
@@ -57,6 +62,7 @@ class LinkTerms:
     writers: frozenset[JournalNode] = frozenset()
     full: frozenset[str] = frozenset()
     tree_marks: frozenset[tuple[str, Mark]] = frozenset()
+    cut_off: frozenset[str] = frozenset()
 
     @classmethod
     def of(cls, message: Names) -> Self:
@@ -76,6 +82,7 @@ class LinkTerms:
                 for name, bits in zip(message.names, message.marks, strict=False)
                 if TREE_MARKS & bits
             ),
+            frozenset(message.cut_off),
         )
 
     def added_to(self, message: Names) -> Names:
@@ -86,6 +93,7 @@ class LinkTerms:
             marks=marks if any(marks) else b"",
             permits=_packed(self.permits, message.names),
             writers=_packed(self.writers, message.names),
+            cut_off=tuple(sorted(self.cut_off)),
         )
 
     def marks_of(self, journal: str) -> Mark:

@@ -206,6 +206,50 @@ def test_without_consent_the_author_keeps_a_hidden_copy_until_its_owner_erases_i
             wait_until(lambda: not files_with(north, secret), "the end of the hidden copy")
             wait_until(lambda: states() == {"north": "confirmed"}, "the confirmation")
 
+            photo = new_photo(path / "photo.jpg")
+            count(north, "L-18", 1, photo)
+            wait_stock({"L-18": 1}, hq)
+            hq.must("records", "erase", "stock", "L-18", "--yes")
+            wait_stock({}, north)
+            status = north.must("status").out
+            assert "of 'stock' (of 'L-18')" in status, status
+            (fix,) = (line for line in status.splitlines() if line.startswith("to fix hq"))
+            assert "journal erase stock --hidden" in fix
+            assert "trust add hq --allow destroyer:stock" in fix
+            assert north.type("journal", "erase", "stock", "--hidden").code != 0
+            assert files_with(north, photo.read_text())
+            north.must("journal", "erase", "stock", "--hidden", "--yes")
+            wait_until(lambda: not files_with(north, photo.read_text()), "the end of the photo")
+            assert "hidden copies" not in north.must("status").out
+            north.must("trust", "add", "hq", "--allow", "destroyer:stock")
+            north.must("trust", "remove", "hq", "--right", "destroyer:stock")
+
+
+@pytest.mark.slow("extended")
+def test_a_cut_off_branch_says_so_until_the_printed_command_is_run():
+    with world.directory() as path:
+        hq, north, n1 = nodes = [world.node(path, name) for name in ("hq", "north", "n1")]
+
+        def says_so(node: Node) -> bool:
+            return "branch is cut off" in node.must("records", "list", "stock").err
+
+        with world.running(*nodes):
+            invite(hq, north)
+            invite(north, n1)
+            count(n1, "rope", 1)
+            wait_stock({"rope": 1}, hq)
+            hq.must("journal", "unshare", "stock", "--with", "north")
+            wait_until(lambda: says_so(n1), "the notice on the laptop")
+            assert "branch is cut off" in n1.must("status").out
+            status = north.must("status").out
+            assert "hq no longer shares 'stock'" in status
+            assert "has not accepted" not in status
+            n1.process.stop()
+            assert "branch is cut off" in n1.must("journal", "read", "stock").err
+            n1.start()
+            hq.must(*status.split("to rejoin the tree")[1].split("akshi-node ")[1].split()[:5])
+            wait_until(lambda: not (says_so(north) or says_so(n1)), "the end of the notices")
+
 
 def test_the_report_says_when_a_depot_destroys_its_copy_of_an_entry_from_above():
     with world.directory() as path:

@@ -46,6 +46,22 @@ def test_removal_applies_on_a_depot_of_the_other_release(above, below, tmp_path)
 
 
 @pytest.mark.job("releases_extended")
+def test_cut_off_depot_keeps_syncing_with_a_laptop_of_the_previous_release(tmp_path):
+    hq, laptop = (record.new_node(tmp_path / name, PREVIOUS) for name in ("hq", "laptop"))
+    depot = record.new_node(tmp_path / "depot", None)
+    with ExitStack() as stack:
+        for node in (hq, laptop, depot):
+            stack.enter_context(node.running(*LISTEN))
+        for above, below in (hq, depot), (depot, laptop):
+            line = above.command("invite", "--name", below.home.name, "--allow", "journal:stock")
+            below.command("join", "--name", above.home.name, typed=line)
+        hq.command("journal", "unshare", "stock", "--with", "depot")
+        wait_for(lambda: "branch is cut off" in depot.command("peers"))
+        append(depot, "stock", "later")
+        wait_for_entries(laptop, "later")
+
+
+@pytest.mark.job("releases_extended")
 def test_rulings_that_release_0_11_stored_apply_once_its_link_is_converted(tmp_path):
     hq, laptop = (record.new_node(tmp_path / name, OF_0_12) for name in ("hq", "laptop"))
     depot = record.new_node(tmp_path / "depot", OF_0_11)

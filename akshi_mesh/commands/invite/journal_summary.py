@@ -24,7 +24,7 @@ def print_consent(joined: Joined) -> None:
         output.note(
             f"erasures by {inviter} or a node above it also destroy this node's own entries{where} "
             f"after the undo time (14 days by default), for at most {DAILY_MAX} records a day; "
-            "to decline, repeat this command with --keep-erased"
+            "to decline, join again with --keep-erased"
         )
 
 

@@ -36,6 +36,9 @@ def erase(
     refused: Annotated[
         bool, Option("--refused", help="Erase this node's entries that its peers refuse.")
     ] = False,
+    hidden: Annotated[
+        bool, Option("--hidden", help="Destroy the hidden copies that wait for this node's owner.")
+    ] = False,
     out: Annotated[
         Path | None,
         Option("--output", metavar="FILE", help="With --refused, the .tar.gz to save them to."),
@@ -50,15 +53,17 @@ def erase(
 
     Example: akshi-node journal erase notes 3f9c0a7e5b1d48c2a6e07d91b4f2c835
     """
-    if [bool(entries), peer is not None, refused].count(True) != 1:
+    if [bool(entries), peer is not None, refused, hidden].count(True) != 1:
         why = "expected a journal's name, and then either the IDs of entries or --from PEER"
-        why += " or --refused"
+        why += " or --refused or --hidden"
         raise UsageError(why, hint="`journal read JOURNAL --ids` shows the IDs")
     _require(refused == (out is not None), "--refused and --output FILE need each other")
-    _require(not (everywhere and (peer or refused)), "--everywhere applies only to IDs")
+    _require(not (everywhere and (peer or refused or hidden)), "--everywhere applies only to IDs")
     if everywhere:
         review = session.call(operations.review_entries, journal, entries or [])
         review_commands.erase_everywhere(session, review, yes=yes)
+    elif hidden:
+        review_commands.destroy_hidden(session, journal, yes=yes)
     elif out is not None:
         review_commands.erase_refused(session, journal, out, yes=yes)
     elif peer is None:

@@ -133,6 +133,16 @@ def confirm_upstream(session: Session, review: ErasureReview, *, yes: bool) -> N
         confirm_erasure(f"follow that node, whose {rulings} will then count here?")
 
 
+def destroy_hidden(session: Session, journal: str, *, yes: bool) -> None:
+    review = session.call(operations.review_hidden, journal)
+    for author in review["authors"]:
+        output.note(f"to destroy: {human.plural(author['entries'], 'entry')} by {author['name']}")
+    if review["entries"] and not yes:
+        output.note("if a thief has erased them, `trust remove --undo-after` brings them back")
+        confirm_erasure(f"permanently destroy the hidden copies of {_count(review)} in {journal}?")
+    _erase(session, review, "destroyed here")
+
+
 def erase_refused(session: Session, journal: str, path: Path, *, yes: bool) -> None:
     from akshi_mesh.commands.journal.refused_archive import require_new, save_entries
 

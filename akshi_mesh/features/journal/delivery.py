@@ -248,6 +248,8 @@ class JournalDelivery:
         name = self._trust.name_of(key)
         if journal in peers.crowded_out(key):
             return too_many_journals([journal], name)
+        if peers.declines(key, journal) and journal in peers.ended(key):
+            return Denied(f"{name} no longer shares {journal!r}", hint="akshi-node status")
         if peers.declines(key, journal):
             hint = f"{run_on(name)} akshi-node journal accept {journal}"
             return Denied(f"{name} has not accepted the journal {journal!r}", hint=hint)

@@ -13,7 +13,9 @@ from akshi_mesh.api.shapes import JournalGap, PeerGap
 from akshi_mesh.config.model import JournalConfig
 from akshi_mesh.context.link_limit import too_many_journals
 from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.features.journal.cut_off import cut_off_gaps
 from akshi_mesh.features.journal.differences import DifferenceGroup, DifferenceReports
+from akshi_mesh.features.journal.hidden_copies import hidden_gaps
 from akshi_mesh.features.journal.notes import COMPARE_CLOCKS, SHOWN_MAX
 from akshi_mesh.features.journal.retention import JournalTrimmer
 from akshi_mesh.presentation.human import plural
@@ -75,7 +77,19 @@ class JournalGaps:
         # A peer that has not applied an erasure either shows no difference.
         covered = {(group.journal, group.signer) for group in groups}
         gaps += self._waiting_erasures(shared, covered)
+        gaps += self._with_upstream(peer)
         return gaps
+
+    def _with_upstream(self, peer: bytes) -> Iterator[PeerGap]:
+        trees = self.engine.trees
+        entry = self.trust.store.get(peer)
+        rights = entry.rights if entry else ()
+        for journal in sorted(right.glob for right in rights if right.act == "upstream"):
+            if trees.links(journal).upstream == peer:
+                table = self.engine.store.differences
+                name = self.trust.name_of(peer)
+                yield from cut_off_gaps(table, journal, peer, name=name, me=self.engine.erasures.me)
+                yield from hidden_gaps(trees, self.trust, journal)
 
     def _over_peers_quota(self, peer: bytes) -> Iterator[JournalGap]:
         if self.engine.peers.full_at(peer):

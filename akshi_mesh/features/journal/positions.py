@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Literal
 
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.accepting import give_right
+from akshi_mesh.features.journal.hidden_copies import destroy_command
 from akshi_mesh.features.journal.tree_names import name_in_trees
 from akshi_mesh.presentation.human import plural
 from identity.permissions import JOURNAL_ACTS, Right
@@ -104,14 +105,19 @@ class TreePositions:
     def _hidden(self, journal: str) -> Iterator[str]:
         """Count other nodes' erasures, so that an owner notices a theft in time."""
         counts: dict[bytes, int] = {}
-        for found in self.mesh.journals.trees.view.bin(journal):
+        trees = self.mesh.journals.trees
+        waiting = set()  # below the top, `hidden_gaps` has the command
+        for found in trees.view.bin(journal):
             if found.signer != self.mesh.me and not found.is_cut:
                 counts[found.signer] = counts.get(found.signer, 0) + found.entries
+                if found.needs_owner and trees.links(journal).upstream is None:
+                    waiting.add(found.signer)
         for signer, count in sorted(counts.items()):
+            remedy = f"; to destroy them: {destroy_command(journal)}" if signer in waiting else ""
             yield (
                 f"journal {journal!r} keeps hidden copies of {plural(count, 'entry')} that "
                 f"{self._name_of(signer)} has erased; after a theft, `trust remove --undo-after` "
-                "brings them back"
+                f"brings them back{remedy}"
             )
 
     def _name_of(self, node: bytes) -> str:

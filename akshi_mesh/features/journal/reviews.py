@@ -2,6 +2,7 @@
 
     entries named by the owner ──┐
     a peer's erasures of others ─┼─▶ a list of places, kept under an ID ─▶ erase, in batches
+    hidden copies with no timer ─┤
     this node's refused entries ─┘
 
 Entries and erasures keep arriving while the owner reads, so the selection is never repeated. The
@@ -42,6 +43,7 @@ from sync.journal.entry import EntryPlace
 from sync.journal.rejections import void_places
 from sync.journal.tables.lookups import node_of_log, stored_places
 from sync.journal.tree.rulings import NodeCut, Ruling
+from sync.journal.tree.view import TreeView
 from sync.journal.unsynced import CHECKED_MAX
 
 if TYPE_CHECKING:
@@ -60,6 +62,7 @@ class ReviewKind(Enum):
     REJECTED = auto()  # erase here, and sign whoever wrote them
     OF_OTHERS = auto()  # apply a peer's void erasures
     REFUSED = auto()  # erase own entries that no peer has
+    HIDDEN = auto()  # destroy hidden copies here, and sign nothing
 
 
 class PlaceList:
@@ -92,7 +95,7 @@ class KeptReview:
 
 @dataclass(eq=False, repr=False)
 class ErasureReviews:
-    """Serves `journal erase` with `--everywhere`, `--from` or `--refused` on a running node."""
+    """Serves `journal erase` with `--everywhere`, `--from`, `--hidden` or `--refused`."""
 
     journals: JournalService
     _kept: dict[str, KeptReview] = field(default_factory=dict, init=False)
@@ -142,6 +145,16 @@ class ErasureReviews:
             )
         )
         return await self._keep(ReviewKind.OF_OTHERS, journal, places, peer, rulings)
+
+    async def of_hidden(self, journal: str) -> ErasureReview:
+        require_journal(self.journals, journal)
+        is_forever = self._engine.trees.links(journal).undo_ms is None
+        places = await self.journals.ask(
+            lambda reader: PlaceList(
+                TreeView(reader.database).awaiting_owner(journal, is_forever=is_forever)
+            )
+        )
+        return await self._keep(ReviewKind.HIDDEN, journal, places, self._mesh.me)
 
     def _require_writer(self, journal: str, signer: bytes) -> None:
         if not self._engine.rejections.may_write(journal, signer):
@@ -269,6 +282,10 @@ class ErasureReviews:
     def _erase_batch(self, kept: KeptReview, places: list[EntryPlace]) -> int:
         engine = self._engine
         journal = kept.journal
+        if kept.kind is ReviewKind.HIDDEN:  # a removal may have brought some back since the review
+            places = list(filter(engine.trees.view.is_hidden, places))
+            self._mesh.after_commit(engine.destroy_hidden(journal, places, now()))
+            return len(places)
         if kept.kind is ReviewKind.OF_OTHERS:
             if kept.rulings and engine.trees.is_tree(journal):
                 return len(places)  # the adopted rulings hide them

@@ -190,6 +190,10 @@ class JournalService:
             for name in set(theirs) - hidden:
                 info = found.setdefault(name, self._empty(name))
                 info["shared_with" if name in mine else "offered_by"].append(self._peer_name(peer))
+        for peer in sorted({*announced, *(entry.public_key for entry in self.trusted())}):
+            for name in self.mesh.journals.peers.ended(peer) if self.mesh else ():
+                info = found.setdefault(name, self._empty(name))
+                info.setdefault("ended_by", []).append(self._peer_name(peer))
         for config in self.journals:
             if config.scope == "local" and config.name in found:
                 found[config.name]["is_kept_local"] = True

@@ -9,13 +9,14 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.features.journal.cut_off import cut_off_notices
 from akshi_mesh.features.journal.notes import MORE_AUTHORS, SHOWN_MAX, STATUS, author_subject
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.presentation.human import plural
 from sync.journal.differences import Difference, Holding
 from sync.journal.tables.differences import DifferenceTable, has_difference_tables
 from sync.journal.tables.lookups import size_of_logs
-from sync.journal.terms import JournalNode
+from sync.journal.terms import CUT_OFF_MARKS, JournalNode
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
@@ -30,8 +31,9 @@ def running_notices(
 ) -> list[Note]:
     """Return the notices for a read of `journal` on a running node."""
     table = engine.store.differences
-    partial = []
-    if engine.trees.links(journal).upstream and journal in table.own_writers_only():
+    upstream = engine.trees.links(journal).upstream
+    partial = cut_off_notices(table, journal, upstream, name_of)
+    if upstream and journal in table.own_writers_only():
         partial.append(_partial_notice(journal))
     if not table.in_journal(journal, 1):
         return partial  # the usual case costs one index lookup
@@ -74,6 +76,8 @@ def stopped_notices(
     notices = _notices(list(filter(is_current, differences)), name_of)
     if journal in table.own_writers_only() and trust().store.upstream_of(journal):
         notices.insert(0, _partial_notice(journal))
+    if table.peers_marking(journal, CUT_OFF_MARKS):  # or else the trust file need not be read
+        notices[:0] = cut_off_notices(table, journal, trust().store.upstream_of(journal), name_of)
     return notices
 
 

@@ -113,10 +113,18 @@ def _build_gaps(node: NodeContext, trimmer: JournalTrimmer) -> JournalGaps:
 
 def _build_eraser(node: NodeContext, service: JournalService, keepers: Keepers) -> None:
     from akshi_mesh.features.journal.erasing import JournalEraser
+    from akshi_mesh.features.journal.hidden_copies import ErasureAnnouncer
+    from akshi_mesh.features.journal.tree_names import name_in_trees
 
     path = node.home.database_path
     check = ReadOnlyJournals(node.mesh, node.trust).check_erasure
     service.eraser = JournalEraser(node.mesh, node.trust, path, service.ask, keepers, check)
+    announcer = ErasureAnnouncer(
+        lambda who, sentence: node.notify.announce_problem(who, sentence),  # it is built later
+        lambda key: name_in_trees(node.database, node.name_of(key), key),
+        node.trust.now_ms,
+    )
+    node.mesh.journals.trees.on_branch_erased.fill(announcer.note)
 
 
 def _build_delivery(node: NodeContext, policy: KeeperPolicy) -> JournalDelivery:

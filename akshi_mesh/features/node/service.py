@@ -169,6 +169,7 @@ class Peers:
         trip_s = link.round_trip_s if link else None
         cause, why, hint = self._why_down(key, link)
         backlog = self._mesh.journals.peers.backlog(key)
+        ended = self._mesh.journals.peers.ended(key)
         files = self._node.files.with_peer(key)
         behind = (files and files["to_send"]) or backlog.entries
         address = self._address(key, link, trusted)
@@ -203,7 +204,8 @@ class Peers:
             "seen_ms": self._node.directory.last_seen_ms(key),
             "entries_behind": backlog.entries if backlog.compared_ms else self._stored_backlog(key),
             "compared_ms": backlog.compared_ms,
-            "unaccepted": list(backlog.unaccepted),
+            "unaccepted": [journal for journal in backlog.unaccepted if journal not in ended],
+            "ended": ended,
             "refused_journals": list(backlog.refused),
             "gaps": self._node.journal.gaps_with(key) + self._node.files.gaps_with(key),
             "comparison": self._comparison.result(key),

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from sync.journal.differences import Difference, Holding
 from sync.journal.messages import Cause
-from sync.journal.terms import JournalNode, Mark
+from sync.journal.terms import CUT_OFF_MARKS, JournalNode, Mark
 from sync.sql import SqlConnection
 
 DIFFERENCES_SCHEMA: Final = (
@@ -120,6 +120,32 @@ class DifferenceTable:
                 self._db.execute(sql, (peer, journal))
 
     def keep_marks(self, peer: bytes, marks: Mapping[str, Mark]) -> None:
+        """Store the bytes of `Names.marks`. A reader stays one while its share is ended."""
+        merged = dict(marks)
+        for journal, bits in self.marks_of(peer).items():
+            if Mark.ENDED in bits:
+                merged[journal] = bits
+            elif Mark.CUT_OFF in bits:
+                merged[journal] = merged.get(journal, Mark(0)) | Mark.CUT_OFF
+        self._replace_marks(peer, merged)
+
+    def keep_cut_off(self, peer: bytes, *, ended: Iterable[str], above: Iterable[str]) -> list[str]:
+        """Replace the `CUT_OFF_MARKS` of `peer`, and return the journals in which they changed."""
+        before = self.marks_of(peer)
+        marks = {name: bits & ~CUT_OFF_MARKS for name, bits in before.items()}
+        for journals, mark in (ended, Mark.ENDED), (above, Mark.CUT_OFF):
+            for journal in journals:
+                marks[journal] = marks.get(journal, Mark(0)) | mark
+        self._replace_marks(peer, {name: bits for name, bits in marks.items() if bits})
+        return sorted(name for name, bits in marks.items() if bits != before.get(name))
+
+    def cut_off_marks(self, upstream: bytes | None, journal: str) -> Mark:
+        """Return why the branch below `upstream` is cut off, or no mark if it is not."""
+        sql = "SELECT marks FROM peer_marks WHERE peer = ? AND journal = ?"
+        bits = self._db.value(sql, (upstream, journal)) if upstream else 0
+        return CUT_OFF_MARKS & (bits or 0)
+
+    def _replace_marks(self, peer: bytes, marks: Mapping[str, Mark]) -> None:
         if marks != self.marks_of(peer):
             self._db.execute("DELETE FROM peer_marks WHERE peer = ?", (peer,))
             for journal, bits in marks.items():

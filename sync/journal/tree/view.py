@@ -85,6 +85,18 @@ class TreeView:
         )
         return [BinCount(key, count, bool(cut), bool(waits)) for key, count, cut, waits in rows]
 
+    def awaiting_owner(self, journal: str, *, is_forever: bool) -> list[EntryPlace]:
+        """Return the erased entries that no timer destroys. With `is_forever`, no timer ends."""
+        sql = "SELECT log, seq FROM tree_bin WHERE journal = ? AND NOT is_cut"
+        rows = self._rows(f"{sql} AND (since_ms IS NULL OR ?)", journal, is_forever)
+        return list(map(EntryPlace._make, rows))
+
+    def awaiting_records(self, journal: str, limit: int) -> list[str]:
+        """Return the first IDs of the records that have an erased patch without a timer."""
+        sql = "SELECT DISTINCT record FROM tree_bin WHERE journal = ? AND record NOT NULL"
+        sql += " AND NOT is_cut AND since_ms IS NULL ORDER BY 1 LIMIT ?"
+        return [record for (record,) in self._rows(sql, journal, limit)]
+
     def hidden(self, journal: str, record_id: str) -> list[EntryPlace]:
         """Return the places of a record's patches in the bin."""
         sql = "SELECT log, seq FROM tree_bin WHERE journal = ? AND record = ?"

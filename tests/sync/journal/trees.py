@@ -29,7 +29,8 @@ class SitePolicy(OpenPolicy):
         return {*self.names, *self.private}
 
     def may_sync(self, peer, journal):
-        return peer in (self.peers if journal in self.names else self.private.get(journal, ()))
+        peers = self.peers if journal in self.names else self.private.get(journal, ())
+        return peer in peers and (peer, journal) not in self.barred
 
     def author_admitted(self, journal, node):
         return node in self.peers and node not in self.readers

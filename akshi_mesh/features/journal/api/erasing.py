@@ -202,6 +202,12 @@ async def review_upstream(
     return await journals.reviews.of_upstream(journal, upstream)
 
 
+@operations.reads(timeout_s=PATIENT_S)
+async def review_hidden(journals: JournalService, journal: str) -> ErasureReview:
+    """Select the hidden copies of erased entries that only this node's owner can destroy."""
+    return await journals.reviews.of_hidden(journal)
+
+
 @operations.changes(timeout_s=PATIENT_S, urgent=True)
 async def review_refused(journals: JournalService, journal: str) -> ErasureReview:
     """Select this node's entries that every peer refuses, and that none has ever had."""
