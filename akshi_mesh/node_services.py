@@ -36,6 +36,7 @@ from akshi_mesh.features.secrets import service as secret
 from akshi_mesh.features.secrets.known import KnownSecrets
 from akshi_mesh.features.task import service as task
 from akshi_mesh.features.task.config import TasksConfig
+from akshi_mesh.features.trust import on_hold
 from akshi_mesh.features.trust import service as trust
 from akshi_mesh.features.trust.effects import TrustEffects, build_effects
 from akshi_mesh.features.trust.peer_policy import PeerPolicy
@@ -274,7 +275,11 @@ class NodeServices(NodeContext):
         self._services["agents"] = self._agent_host.service
         self.supervisor = self._agent_host.supervisor
         self.precompile = self._agent_host.precompile
-        self._policy.task_slots = self.supervisor.task_slots
+        self._policy.task_slots = self._task_slots
+        on_hold.attach(self, self.supervisor)
+
+    def _task_slots(self, agent: str) -> int:
+        return 0 if self.hold.delays(self.agents.get(agent)) else self.supervisor.task_slots(agent)
 
     def extended[ServiceT](self, kind: type[ServiceT]) -> ServiceT:
         (service,) = (service for service in self._services.values() if isinstance(service, kind))

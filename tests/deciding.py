@@ -22,6 +22,8 @@ PATTERNS = (
     *(f"sandbox/{name}.py" for name in ("audit", "gate", "pacing/rate")),
     *(f"identity/{name}.py" for name in ("cbor", "envelope", "grants", "permissions", "trust*")),
     *(f"identity/{name}.py" for name in ("attestation", "membership")),
+    "akshi_mesh/storage/hold.py",
+    "akshi_mesh/context/hold_state.py",
     *(f"sync/journal/tree/{name}.py" for name in ("cuts", "links", "policy", "rules", "rulings")),
 )
 # Tests with these markers do not count. Even with a fixed seed, Hypothesis draws constants from the
@@ -58,6 +60,8 @@ def tests() -> list[str]:
         *(f"tests/identity/test_{name}.py" for name in ("inference_right", "membership")),
         *(f"tests/identity/test_{name}.py" for name in ("eraser_right", "positions")),
         "tests/sync/journal/test_tree_rul*.py",
+        "tests/akshi_mesh/storage/test_hold.py",
+        "tests/akshi_mesh/context/test_hold_state.py",
         *(
             f"tests/identity/test_*{name}.py"
             for name in ("caps", "cbor", "cose", "envelope", "grants", "record", "rights", "trust")

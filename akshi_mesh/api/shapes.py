@@ -360,6 +360,14 @@ class PoolInfo(TypedDict):
     last_failed: str
 
 
+class HoldInfo(TypedDict):
+    """The access that waits for the owner after a restore or a repair. `hint` is the command."""
+
+    kinds: list[str]
+    why: str
+    hint: str
+
+
 class NodeStatus(TypedDict):
     """The state of the whole node.
 
@@ -398,6 +406,7 @@ class NodeStatus(TypedDict):
     pools: NotRequired[list[PoolInfo]]
     kept_database: NotRequired[str | None]
     former_peers: NotRequired[dict[str, str]]  # labels by DID
+    hold: NotRequired[HoldInfo | None]
     warnings: list[str]
 
 

@@ -16,6 +16,7 @@ from functools import partial
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.hold_state import HoldState
 from akshi_mesh.context.home_hooks import HomeHooks
 from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.context.providers import Providers
@@ -82,6 +83,7 @@ class NodeContext(Providers, ABC):
         self.did = key.did
         self.me = key.public_key
         self.network = config.mesh.network
+        self.hold = HoldState(home.hold_path)
         self.reserve = DiskReserve(home.reserve_path)
         self.flusher = Flusher(database)
         self.erasure = Erasure(database)

@@ -21,6 +21,7 @@ from sync.storage.migrations import is_old_home
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
+    from akshi_mesh.context.hold_state import HoldState
     from akshi_mesh.context.trusted_nodes import TrustedNodes
     from akshi_mesh.storage.audit_log import AuditLog
     from identity.trust import TrustStore
@@ -65,6 +66,12 @@ class StoppedNode:
     @cached_property
     def config(self) -> Config:
         return self._read_config()
+
+    @cached_property
+    def hold(self) -> HoldState:
+        from akshi_mesh.context.hold_state import HoldState
+
+        return HoldState(self.home.hold_path)
 
     @cached_property
     def audit(self) -> AuditLog:

@@ -31,12 +31,24 @@ class AccessKind(StrEnum):
     AGENTS = "agents"  # the permissions with which agents reach outside the node
 
 
+_WORDS: Final = {AccessKind.AGENTS: "network access of agents"}
+
+
 @dataclass(frozen=True, slots=True)
 class AccessHold:
     """What is on hold. `why` completes the sentence "This node is on hold, because ..."."""
 
     kinds: frozenset[AccessKind]
     why: str
+
+    def describe(self) -> str:
+        """Return one line for the owner, which ends with the command that lifts the hold."""
+        kinds = ", ".join(_WORDS.get(kind, kind) for kind in AccessKind if kind in self.kinds)
+        return (
+            f"this node is on hold, because {self.why}; it uses no {kinds} until you confirm "
+            f"them, with --except NAME for what you have withdrawn (--dry-run lists the names): "
+            f"{CONFIRM}"
+        )
 
 
 EVERYTHING: Final = frozenset(AccessKind)

@@ -118,6 +118,7 @@ class Authenticator:
         is_owed_farewell: returns True if an untrusted key may complete the handshake, only to
             receive last messages (`farewell.py`).
         farewell: returns those messages.
+        shut: while it is set, nobody is admitted or dialed. It has the reason, and a hint.
     """
 
     key: SigningKey
@@ -137,6 +138,7 @@ class Authenticator:
         self.former_devices: Hook[[], Mapping[bytes, str]] = Hook(dict)
         self.is_owed_farewell: Hook[[bytes], bool] = Hook(lambda _peer: False)
         self.farewell: Hook[[bytes], Messages] = Hook(lambda _peer: [])
+        self.shut: tuple[str, str] | None = None
         self._looks = GrantCheckLimit()
         self._half_open = HalfOpen()
         # Each has its own limit, so that a flood of one kind does not hide the others.
@@ -274,6 +276,9 @@ class Authenticator:
         that case, a node that belongs to or trusts a fleet skips its own limit on pending
         handshakes, because many members may connect through one source at once.
         """
+        if self.shut is not None:
+            await trio.aclose_forcefully(stream)
+            return None
         if is_limited and self.members().has_fleets:
             return await self._admit_or_close(stream, source, _NO_TICKET)
         admitted = self._half_open.arrive(source_of(source), trio.current_time())

@@ -64,6 +64,9 @@ class Dialer:
         Raises:
             DialFailed: the most informative of the failures.
         """
+        if self.authenticator.shut is not None:
+            why, hint = self.authenticator.shut
+            raise DialFailed(why, hint=hint)
         failure: NotReached | None = None
         with trio.move_on_after(DIRECT_S if self.neighbours() or self.brokers.urls else math.inf):
             try:

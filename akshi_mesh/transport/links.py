@@ -172,7 +172,7 @@ class Links:
         self._relay = self._make_relay(key.public_key, passes_on=passes_on)
         self._add_dialer(NodeRun(key.seed, started_ms=wall_ms()), random)
         self.streams = self._make_multiplexer()
-        self._first_brokers: Sequence[BrokerUrl] = ()  # until `run` begins
+        self._first_brokers: Sequence[BrokerUrl] = ()  # until `run` begins, and while shut
         self._nursery: trio.Nursery | None = None
         self._relay_is_first = False  # alternates: see `_on_room`
         self.has_neighbours = False  # True while there is a direct link or a broker
@@ -317,11 +317,25 @@ class Links:
 
     def use_brokers(self, urls: Sequence[BrokerUrl]) -> None:
         """Use exactly these brokers, closing any links through others."""
-        if self._nursery is None:
+        if self._nursery is None or self.authenticator.shut is not None:
             self._first_brokers = urls
         else:
             self.brokers.use(urls)
             self._report_neighbours()
+
+    def shut(self, why: str, *, hint: str) -> None:
+        """Before `run`: accept no connection, dial no peer and use no broker, until `open`."""
+        self.authenticator.shut = why, hint
+
+    def open(self) -> None:
+        """Undo `shut`, if it was called, and dial the peers without a backoff."""
+        if self.authenticator.shut is not None:
+            self.authenticator.shut = None
+            self.use_brokers(self._first_brokers)
+            for peer in list(self._policy.peers()):
+                self._status.failures.pop(peer, None)
+                self._addresses.clear_rate_limits(peer)
+                self._need(peer, at_once=True)
 
     def dial_farewell(self, peer: bytes, addresses: tuple[Address, ...]) -> None:
         """Try once, in the background, to deliver the last messages for an untrusted `peer`."""

@@ -207,7 +207,7 @@ def test_restored_backup_logs_in_and_agents_dev_uses_the_grant(stopped, server, 
     backup = str(stopped.home.parent / "backup")
     stopped.must("backup", backup)
     home = stopped.home.parent / "new"
-    restored = world.typed(home, "restore", backup)
+    restored = world.typed(home, "restore", backup, "--keep-access")
     assert restored.code == 0, restored
 
     (agent,) = tomllib.loads((home / "runtime.toml").read_text())["agents"]

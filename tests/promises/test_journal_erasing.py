@@ -91,7 +91,7 @@ def test_restored_peer_and_author_erase_the_entry_again(parent, monkeypatch):
     def restore(node, file):
         node.process.stop()
         shutil.rmtree(node.home)
-        with_passphrase(node, "restore", str(parent / file))
+        with_passphrase(node, "restore", str(parent / file), "--keep-access")
 
     with world.running(ada, bob):
         link(bob, ada)

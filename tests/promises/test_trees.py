@@ -144,7 +144,7 @@ def test_each_depot_gets_everything_back_from_a_stolen_top(monkeypatch):
                 south.process.stop()
                 south.must("fsck")
                 shutil.rmtree(south.home)
-                south.must("restore", str(path / "south.backup"))
+                south.must("restore", str(path / "south.backup"), "--keep-access")
             south.start()
 
             for depot in north, south:

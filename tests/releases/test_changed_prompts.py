@@ -178,7 +178,7 @@ def test_assistant_of_0_6_resumes_although_its_tools_have_other_schemas(
         after = Node(home.with_name("restored") if is_restored else home)
         if is_restored:
             before.with_passphrase("backup", home.with_name("backup.akshi"))
-            after.with_passphrase("restore", home.with_name("backup.akshi"))
+            after.with_passphrase("restore", home.with_name("backup.akshi"), "--keep-access")
         with after.running():
             if is_restored:
                 after.command("task", "resume", "--all")

@@ -31,7 +31,7 @@ def homes(request, tmp_path):
 
 def restored_diary(homes, folder):
     node = Node(homes.drive.with_name("restored"), since_ms=homes.facts["ended_ms"])
-    node.command("restore", folder, "--yes", typed=homes.facts["recovery_code"])
+    node.command("restore", folder, "--keep-access", "--yes", typed=homes.facts["recovery_code"])
     with node.running("--listen", "off"):
         assert node.post("whoami") == homes.facts["server"]
         assert node.ask("self/echo", "ping") == "ping"

@@ -41,7 +41,7 @@ def test_nodes_of_both_releases_hold_each_others_copies(tmp_path):
         assert (answer["holder"], answer["has_answered"]) == ("old", True)
     for holder, name in ((old, "new"), (new, "old")):
         restored = Node(tmp_path / f"restored-{name}")
-        restored.command("restore", paths_of(holder)[0], "--yes", typed=code)
+        restored.command("restore", paths_of(holder)[0], "--keep-access", "--yes", typed=code)
         assert f"written on {name}" in restored.command("journal", "read", "diary")
         assert [path.read_bytes() for path in restored.home.glob("entry-files/*-*")] == [b"roof"]
 
@@ -63,5 +63,5 @@ def test_upgraded_node_continues_its_folder_of_0_8(tmp_path):
     assert older == before
     for path, text in ((before[0], "before"), (newest, "after")):
         restored = Node(tmp_path / text)
-        restored.command("restore", path, "--yes", typed=code)
+        restored.command("restore", path, "--keep-access", "--yes", typed=code)
         assert text in restored.command("journal", "read", "diary")

@@ -189,7 +189,7 @@ def test_backup_from_release_is_restored(release, tmp_path):
     facts = facts_of(release)
     node = Node(tmp_path / "home", since_ms=facts["ended_ms"] + 60_000)
     belongings.write_folders(tmp_path)
-    node.with_passphrase("restore", FIXTURES / release / "backup.akshi")
+    node.with_passphrase("restore", FIXTURES / release / "backup.akshi", "--keep-access")
     with node.running():
         check_past(node, release)
         check_agents(node, facts)

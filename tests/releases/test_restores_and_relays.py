@@ -49,7 +49,7 @@ def test_job_that_is_repeated_after_a_restore_counts_once(tmp_path):
             wait_for(lambda: patches(hub) == 2 and len(hub.texts("sales")) == 2)
         address = hub.post("status")["listen"]
     shutil.rmtree(shop.home)
-    shop.with_passphrase("restore", backup)
+    shop.with_passphrase("restore", backup, "--keep-access")
 
     with shop.running(*LISTEN):
         shop.post("records_update", **update, idempotency_key="sale-1")

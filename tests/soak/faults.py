@@ -206,7 +206,9 @@ def _restore(mesh: Mesh, node: NodeProcess, began_ms: int, *, copy_age_s: float)
         lost_files = only_here(files_in(lost_home, incoming=True))
         unfinished = [task for other in others for task in tasks_of(other, "open")]
         path = _newest_copy(mesh, node)["path"]
-        restored = run(node, "restore", path, "--yes", "--json", typed=mesh.recovery_code)
+        restored = run(
+            node, "restore", path, "--keep-access", "--yes", "--json", typed=mesh.recovery_code
+        )
         (mesh.folder / f"{node.name}-restore.txt").write_text(restored.stderr)
         outage.ended_ms = now_ms()
         assert "so it is paused when it arrives" in restored.stderr

@@ -22,7 +22,7 @@ def outlive_the_home(node, phone, backup):
         phone.send("one")
         phone.see("got one")
     shutil.rmtree(node.home)
-    node.must("restore", str(backup), "--keep-chats")
+    node.must("restore", str(backup), "--keep-access", "--keep-chats")
     del os.environ["AKSHI_PASSPHRASE_FILE"]
     with world.running(node):
         phone.see("restored from a backup")

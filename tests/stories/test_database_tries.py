@@ -130,10 +130,10 @@ def test_restored_node_asks_before_a_repeatable_step_and_accepts_a_denial(tmp_pa
         post = f"urllib.request.urlopen('{shop.site.url}/restored', data=b'').status"
         codes = {"postgres.use": f"once({insert('restored')})", "http-fetch.fetch": post}
 
-        def with_passphrase(command):
+        def with_passphrase(command, *options):
             with monkeypatch.context() as patch:
                 patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
-                node.must(command, str(tmp_path / "backup"))
+                node.must(command, str(tmp_path / "backup"), *options)
 
         def answer(verb):
             wait_until(lambda: len(pending()) == len(codes), "a request of each task")
@@ -152,7 +152,7 @@ def test_restored_node_asks_before_a_repeatable_step_and_accepts_a_denial(tmp_pa
         with_passphrase("backup")
         node.process.kill()
         shutil.rmtree(node.home)
-        with_passphrase("restore")
+        with_passphrase("restore", "--keep-access")
         node.start(listen=node.address)
         node.must("task", "resume", "--all")
         answer("approve")

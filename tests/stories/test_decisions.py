@@ -79,10 +79,10 @@ def test_restored_node_warns_of_an_order_that_may_have_been_approved(tmp_path, m
     passphrase.chmod(0o600)
     with world.directory() as at, world.running(node := world.node(at, "supplier")):
 
-        def with_passphrase(command):
+        def with_passphrase(command, *options):
             with monkeypatch.context() as patch:
                 patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
-                node.must(command, str(tmp_path / "backup"))
+                node.must(command, str(tmp_path / "backup"), *options)
 
         (at / "code").mkdir()
         (at / "code/orders.py").write_text(ORDERS)
@@ -92,7 +92,7 @@ def test_restored_node_warns_of_an_order_that_may_have_been_approved(tmp_path, m
         with_passphrase("backup")
         node.process.kill()
         shutil.rmtree(node.home)
-        with_passphrase("restore")
+        with_passphrase("restore", "--keep-access")
         node.start(listen=node.address)
 
         assert node.type("approvals", "approve", first["id"]).code

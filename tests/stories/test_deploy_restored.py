@@ -14,7 +14,7 @@ def restored(node, parent):
     """Restore the node's backup into another home, and return it with the output of `restore`."""
     file, home = str(parent / f"{node.name}.backup"), Home(parent / f"new-{node.name}")
     node.must("backup", file)
-    done = world.typed(home.path, "restore", file)
+    done = world.typed(home.path, "restore", file, "--keep-access")
     assert done.code == 0, done
     node.home.rename(parent / f"lost-{node.name}")
     return world.Node(ForkedNode(node.name, home, home.config_path)), done.err
@@ -50,4 +50,4 @@ def test_backup_restores_signers_deployers_and_earlier_versions(tmp_path, monkey
             bob.must("agents", "rollback", "own")
             assert bob.ask("self/own", "hi")["text"] == "version 1"
             bob.must("agents", "update", package(tmp_path, "own", "3"), "--no-trial")
-        assert "akshi-node deploy deny ann" in said
+        assert "deploy:ann" in said

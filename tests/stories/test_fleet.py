@@ -212,7 +212,7 @@ def test_revocations_survive_broker_data_loss_and_registrar_restore(directory, t
         eventually(lambda: is_well(hq))  # the broker has the revocation
         hq.stop()
         home = Home(directory / "restored")
-        typed(home, "restore", str(directory / "backup"))
+        typed(home, "restore", str(directory / "backup"), "--keep-access")
         restored, new = (
             ForkedNode("hq", home, home.config_path),
             ForkedNode.create("new", directory / "new", ""),

@@ -146,7 +146,9 @@ def test_keepers_retain_journal_entries_after_writers_go_offline(monkeypatch):
         monkeypatch.setenv("AKSHI_PASSPHRASE_FILE", str(directory / "passphrase"))
         two.must("backup", str(directory / "copy.tar.gz"))
         copy = directory / "copy"
-        assert world.typed(copy, "restore", str(directory / "copy.tar.gz")).code == 0
+        assert (
+            world.typed(copy, "restore", str(directory / "copy.tar.gz"), "--keep-access").code == 0
+        )
         read = world.typed(copy, "journal", "read", "results").out
         assert all(name in read for name in ("ann@fleet ", "ann@fleet/results", "bob@fleet"))
         verified = world.typed(copy, "journal", "verify", "--json")

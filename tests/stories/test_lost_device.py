@@ -102,7 +102,7 @@ def test_device_restored_from_backup_catches_up_with_removal(monkeypatch):
 
             desktop.process.stop()
             shutil.rmtree(desktop.home)
-            desktop.must("restore", str(directory / "backup"))
+            desktop.must("restore", str(directory / "backup"), "--keep-access")
             assert trusted_by(desktop).keys() == {"server", "laptop"}
             desktop.start()
             wait_trusting(desktop, server)

@@ -50,7 +50,7 @@ def test_laptop_that_joined_since_the_backup_follows_its_hints(joined_as, monkey
 
             server.process.stop()
             server.home.rename(directory / "old")
-            server.must("restore", str(directory / "backup"), "--yes")
+            server.must("restore", str(directory / "backup"), "--keep-access", "--yes")
             server.start()
 
             moved = commands(remedy(laptop, server, "refused"))

@@ -291,10 +291,10 @@ def test_restored_node_books_no_order_twice(tmp_path, monkeypatch):
         node = shop.node
         shop.allow("repeater", "--retry")
 
-        def with_passphrase(command):
+        def with_passphrase(command, *options):
             with monkeypatch.context() as patch:
                 patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
-                node.must(command, str(tmp_path / "backup"))
+                node.must(command, str(tmp_path / "backup"), *options)
 
         items = "booked", "denied", "waiting", "dropped"
         tasks = {item: send(shop, order(shop, item)) for item in items}
@@ -308,7 +308,7 @@ def test_restored_node_books_no_order_twice(tmp_path, monkeypatch):
         assert type(failure(tasks["denied"])) is Rejected
         node.process.kill()
         shutil.rmtree(node.home)
-        with_passphrase("restore")
+        with_passphrase("restore", "--keep-access")
         node.start(listen=node.address)
 
         def statement_of(item):

@@ -117,10 +117,10 @@ def test_requests_of_a_restored_task_and_its_subtask_say_so(shop, tmp_path, monk
         agents = [world.agent(name, at / "buyer.py", **options) for name in ("buyer", "helper")]
         with world.running(node := world.node(at, "office", "".join(agents))):
 
-            def with_passphrase(command):
+            def with_passphrase(command, *options):
                 with monkeypatch.context() as patch:
                     patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
-                    node.must(command, str(tmp_path / "backup"))
+                    node.must(command, str(tmp_path / "backup"), *options)
 
             task = node.process.client.send("self/buyer", f"{url}/tea")
             wait_until(lambda: node.process.client.call(approvals.list_), "request")
@@ -131,7 +131,7 @@ def test_requests_of_a_restored_task_and_its_subtask_say_so(shop, tmp_path, monk
 
             node.process.kill()
             shutil.rmtree(node.home)
-            with_passphrase("restore")
+            with_passphrase("restore", "--keep-access")
             node.start(listen=node.address)
 
             assert not pending(node)  # the request in the backup was withdrawn
@@ -167,7 +167,7 @@ def office(url, tier, monkeypatch):
 def restore(node):
     node.process.kill()
     shutil.rmtree(node.home)
-    node.must("restore", str(node.home.with_name("backup")))
+    node.must("restore", str(node.home.with_name("backup")), "--keep-access")
     node.start(listen=node.address)
 
 

@@ -34,6 +34,7 @@ from akshi_mesh.assistant.channels.messenger import (
 from akshi_mesh.assistant.channels.store import ChannelRow, all_channels
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.http.client import HttpClient, RequestContext
+from akshi_mesh.storage.hold import AccessKind
 from sandbox.errors import MalformedInput, PortRefused, RequestFailed
 from sandbox.rules.endpoint import Url
 from sandbox.rules.secrets import OF_NODE, PLAIN
@@ -458,6 +459,7 @@ async def _set_up(node: NodeContext, row: ChannelRow, token: str) -> ChannelRow:
 
 @asynccontextmanager
 async def _connect(node: NodeContext, row: ChannelRow) -> AsyncIterator[Messenger]:
+    await node.hold.wait_for(AccessKind.SECRETS)
     _token_of(node, row, is_audited=True)
     hint = f"get a token from @BotFather, then: akshi-node secrets rotate {row.secret}"
     with closing(Telegram(row.api_url, lambda: _token_of(node, row), hint=hint)) as client:

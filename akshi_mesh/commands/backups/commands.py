@@ -131,6 +131,9 @@ def restore(
     ] = False,
     keep_chats: Annotated[bool, Option(help="Keep messenger chats paired.")] = False,
     keep_tokens: Annotated[bool, Option(help="Do not suspend API clients' tokens.")] = False,
+    keep_access: Annotated[
+        bool, Option(help="Confirm that you have withdrawn no access since the backup.")
+    ] = False,
     yes: Annotated[
         bool,
         Option("--yes", help="Ask nothing: the device was not stolen, and the paths are fine."),
@@ -143,23 +146,60 @@ def restore(
 
     Tasks that were unfinished at backup time stay paused until you resume them, because they may
     have made progress since. So are the tasks that peers sent before the restore, and one-time
-    scheduled tasks that have fallen due. Tokens are suspended until `client confirm`.
+    scheduled tasks that have fallen due.
+
+    The command lists the backup's peers, tokens, secrets and permissions, and asks what you have
+    withdrawn since. Without an answer or --keep-access, they are on hold until `trust confirm`.
 
     Example: akshi-node restore --from server
     """
-    from akshi_mesh.commands.backups import inspecting, manual, restoring
+    from akshi_mesh.commands.backups import manual, restoring
+    from akshi_mesh.commands.backups.installing import RestoreOptions
 
     _check_restore_options(
         sources={"FILE": file is not None, "--from": from_ is not None},
         modes={"--check": check, "--data-only": data_only, "--files-to": files_to is not None},
-        options={"--in-place": in_place, "--keep-chats": keep_chats, "--keep-tokens": keep_tokens},
+        options={
+            "--in-place": in_place,
+            "--keep-chats": keep_chats,
+            "--keep-tokens": keep_tokens,
+            "--keep-access": keep_access,
+        },
     )
+    if check or data_only or files_to is not None:
+        _open_only(session, file, from_, files_to=files_to, data_only=data_only, yes=yes)
+        return
+    source = _source(session, file, from_, ask_owner=False)
+    choices = RestoreOptions(
+        keeps_chats=keep_chats,
+        keeps_tokens=keep_tokens,
+        keeps_access=keep_access,
+        in_place=in_place,
+    )
+    if isinstance(source, Path):
+        manual.restore_node(session, source, choices, yes=yes)
+    else:
+        restoring.restore_device(
+            session, source, choices, is_second_home=from_ is not None, yes=yes
+        )
+
+
+def _open_only(
+    session: Session,
+    file: Path | None,
+    device: str | None,
+    *,
+    files_to: Path | None,
+    data_only: bool,
+    yes: bool,
+) -> None:
+    """Take data or files from a backup, or else check it, without restoring its node."""
+    from akshi_mesh.commands.backups import inspecting
+
     if data_only:
         session.require_home()
-    source = _source(session, file, from_, ask_owner=data_only)
-    if check:
-        inspecting.check(session, source)
-    elif files_to is not None:
+    source = _source(session, file, device, ask_owner=data_only)
+    if files_to is not None:
         is_exact = isinstance(source, Path) or (file is not None and file.resolve() == source.path)
         inspecting.extract_files(session, source, files_to, is_exact=is_exact)
     elif data_only:
@@ -167,19 +207,8 @@ def restore(
 
         with inspecting.opened(session, source) as opened:
             add_data(session, opened, yes=yes)
-    elif isinstance(source, Path):
-        manual.restore_node(
-            session, source, in_place=in_place, keeps_chats=keep_chats, keeps_tokens=keep_tokens
-        )
     else:
-        restoring.restore_device(
-            session,
-            source,
-            is_second_home=from_ is not None,
-            yes=yes,
-            keeps_chats=keep_chats,
-            keeps_tokens=keep_tokens,
-        )
+        inspecting.check(session, source)
 
 
 def _check_restore_options(

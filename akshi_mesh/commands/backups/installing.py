@@ -31,6 +31,7 @@ from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
+from akshi_mesh.storage.hold import EVERYTHING, AccessKind, place_hold
 from identity.files import flush_path, make_private_directory, move_away
 from identity.log_counter import counter_path
 from sandbox.audit import AuditEvent
@@ -47,6 +48,7 @@ class RestoreOptions:
     Attributes:
         keeps_chats: Whether messenger chats stay paired, because the owner still has the phone.
         keeps_tokens: Whether API clients' tokens work without being confirmed.
+        keeps_access: Whether the owner has already said that no access was withdrawn.
         in_place: Whether folders return to their old paths, instead of `restored/` in the home.
         device: The device's petname, for folders that go to `~/akshi-restored/DEVICE`.
         confirm: Called with one printable line for each folder's destination, before anything is
@@ -56,6 +58,7 @@ class RestoreOptions:
 
     keeps_chats: bool = False
     keeps_tokens: bool = False
+    keeps_access: bool = False
     in_place: bool = False
     device: str = "node"
     confirm: placing.ConfirmPlan | None = None
@@ -135,6 +138,11 @@ def install(hooks: HomeHooks, home: Home, staged: Home, options: RestoreOptions)
     in_home = staged.path / placing.IN_HOME
     if (staged.path / home.staged_path.name).exists() or (contents.folders and in_home.is_file()):
         raise UsageError("invalid backup: it has a file with a reserved name")
+    # The marker reaches the home before the key does, so the node can never run without it.
+    held = EVERYTHING - {AccessKind.TOKENS} if options.keeps_tokens else EVERYTHING
+    place_hold(
+        staged.hold_path, held, f"it was restored as it was at {human.when(contents.made_ms)}"
+    )
     if options.in_place:
         contents = _without_returned_folders(home, staged, contents)
     folders, notes = _restore_folders(home, staged, contents, options)

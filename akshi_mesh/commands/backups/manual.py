@@ -17,6 +17,7 @@ from akshi_mesh.commands.backups.report import (
     report_restore,
 )
 from akshi_mesh.commands.backups.withheld import WithheldKey
+from akshi_mesh.commands.trust.confirming import review_hold
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import packing, pieces
 from akshi_mesh.features.backups.damage import check_security_files
@@ -90,7 +91,7 @@ def back_up_node(session: Session, file: Path, *, with_files: bool = True) -> No
 
 
 def restore_node(
-    session: Session, file: Path, *, in_place: bool, keeps_chats: bool, keeps_tokens: bool
+    session: Session, file: Path, options: installing.RestoreOptions, *, yes: bool
 ) -> None:
     """Ask for the passphrase of `file`, and install its node in the session's home.
 
@@ -101,9 +102,6 @@ def restore_node(
         CommandFailed: The backup was unpacked, but is damaged.
     """
     installing.refuse_node(session.home)
-    options = installing.RestoreOptions(
-        keeps_chats=keeps_chats, keeps_tokens=keeps_tokens, in_place=in_place
-    )
     # The home is only created once the passphrase is known to be right.
     with open_backup(file, ask_backup) as content, installing.staging(session.home) as staged:
         with output.progress("restoring the node"):
@@ -111,6 +109,7 @@ def restore_node(
         restored = installing.install(session.home_hooks, session.home, staged, options)
     report_restore(session, restored)
     output.note("never run the old home again: peers refuse two nodes with one key")
+    review_hold(session, keeps_access=options.keeps_access, may_ask=not yes)
     fail_if_damaged(restored)
     fail_for_loss(restored, loss_of_agents(session, restored))
     output.hint("akshi-node config check")

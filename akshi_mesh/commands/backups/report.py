@@ -12,21 +12,14 @@ from akshi_mesh.commands.backups.installing import Restored, RestoredFolder
 from akshi_mesh.commands.backups.lost_tasks import PAUSE_NOTE
 from akshi_mesh.commands.backups.opening import first_faulty
 from akshi_mesh.commands.backups.placing import why_occupied, why_unsafe
-from akshi_mesh.errors import CommandFailed, OperatorError, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups.agent_databases import damaged_databases
 from akshi_mesh.features.backups.health import SEALED_KEY_NOTE
 from akshi_mesh.features.backups.inventory import Inventory
-from akshi_mesh.features.client import operations as client_operations
-from akshi_mesh.features.deploy import operations as deploy_operations
-from akshi_mesh.features.grant import operations as grant_operations
 from akshi_mesh.features.inference.checks import local_routes
-from akshi_mesh.features.spend import operations as spend_operations
-from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home
-from akshi_mesh.process.machine_clock import wall_ms
-from identity.errors import AkshiError
 from identity.files import is_key_sealed
 from identity.keys import SigningKey
 from sandbox.agents.databases import agents_with_database, is_lost
@@ -35,12 +28,7 @@ from sandbox.errors import JailMissing
 
 def report_restore(session: Session, restored: Restored) -> None:
     """Print the result of a restore. `session` must belong to the restored home."""
-    try:
-        _report(session, restored)
-    except OperatorError, AkshiError:
-        if not restored.damage:
-            raise
-        output.note("after a repair, check the node's trust entries, grants and tokens")
+    _report(session, restored)
     if is_key_sealed(session.home.path):
         output.note(SEALED_KEY_NOTE)
     note_gaps(Inventory.of(session.home), restored.without_database)
@@ -129,14 +117,12 @@ def _report(session: Session, restored: Restored) -> None:
         config = session.last_config()
     except UsageError as failure:  # such as a model directory that this machine lacks
         output.note(f"the node cannot start until you correct its configuration: {failure}")
-        output.note("then check its trust entries, grants and tokens")
         return
     if routes := local_routes(config):
         output.note(
             f"these models were served by the old machine itself: {', '.join(routes)}; on another "
             "machine, install their servers or change their routes, and run: akshi-node doctor"
         )
-    _list_restored_permissions(session)
 
 
 def _explain_move(folder: RestoredFolder, home: Path) -> None:
@@ -149,45 +135,3 @@ def _explain_move(folder: RestoredFolder, home: Path) -> None:
         output.note(f"{where}; to put them back:")
         quoted = shlex.quote(str(target))
         output.hint(f"mkdir -p {quoted} && cp -Rp {shlex.quote(f'{folder.path}/.')} {quoted}")
-
-
-def _list_restored_permissions(session: Session) -> None:
-    """List the restored permissions, because the owner may have revoked some after the backup."""
-    for peer in session.call(trust_operations.list_):
-        if peer.state == "trusted":
-            who = peer.name or peer.did
-            if peer.kind == "fleet" and peer.tags:
-                who += f" --tag {shlex.quote(peer.tags[0])}"
-            output.note(f"the {peer.kind} {who} is trusted; if you removed it after the backup:")
-            output.hint(f"akshi-node trust remove {who}")
-            if peer.approves:
-                output.note(
-                    f"{who} can approve requests for you; if you revoked that after the backup:"
-                )
-                output.hint(f"akshi-node trust remove {who} --approves")
-    for grant in session.call(grant_operations.list_):
-        if grant.side != "held" and grant.state == "in force":
-            output.note(f"a grant to {grant.holder} is active; if you revoked it after the backup:")
-            output.hint(f"akshi-node grant remove {grant.id[:12]}")
-    for right in session.call(deploy_operations.rights):
-        who = right.who.replace("*", "'*'")  # keeps the shell from expanding the wildcard
-        output.note(f"{who} may deploy agents here; if you revoked that after the backup:")
-        output.hint(f"akshi-node deploy deny {who}")
-    if not session.call(spend_operations.show).halted:
-        output.note("payments are enabled; if you stopped them after the backup:")
-        output.hint("akshi-node spend kill")
-    for client in session.call(client_operations.list_):
-        if client.until_ms is not None and client.until_ms <= wall_ms():
-            continue
-        if client.is_suspended:
-            output.note(
-                f"the token of {client.name} is suspended; unless you removed or replaced it "
-                "after the backup:"
-            )
-            output.hint(f"akshi-node client confirm {client.name}")
-        else:
-            output.note(
-                f"the token of {client.name} is valid; if you removed or replaced it "
-                "after the backup:"
-            )
-            output.hint(f"akshi-node client remove {client.name}")

@@ -32,6 +32,7 @@ from akshi_mesh.commands.backups.report import (
     report_restore,
 )
 from akshi_mesh.commands.backups.unsealing import open_files
+from akshi_mesh.commands.trust.confirming import review_hold
 from akshi_mesh.config.model import parse_listen
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
@@ -52,11 +53,10 @@ from sync.errors import DatabaseDamaged
 def restore_device(
     session: Session,
     copy: ChosenCopy,
+    options: RestoreOptions,
     *,
     is_second_home: bool,
     yes: bool,
-    keeps_chats: bool,
-    keeps_tokens: bool,
 ) -> None:
     """Restore `copy` into the session's home, or into a second home beside it.
 
@@ -80,9 +80,9 @@ def restore_device(
             note_gaps(Inventory.of(staged), ())
             point_to_good_copy(session, copy, recovery)
             click.confirm("Restore the incomplete copy?", default=True, abort=True, err=True)
-        if not keeps_chats and not yes:
+        if not options.keeps_chats and not yes:
             with suppress(DatabaseDamaged, Damaged):  # `install` reports it, and unpairs the chats
-                keeps_chats = _still_has_phone(session, staged)
+                options = replace(options, keeps_chats=_still_has_phone(session, staged))
         open_files(copy.path, recovery, staged, writes=True)
         # A new generation record makes the old machine stop if it ever comes back.
         known = (known_generations(local, copy.device) for local in copy.local_homes)
@@ -91,13 +91,7 @@ def restore_device(
         ports = [address.port for address in neighbors.values()]
         port_notes = choose_free_ports(staged.config_path, ports)
         confirm = partial(_confirm_paths, yes=yes)
-        options = RestoreOptions(
-            keeps_chats=keeps_chats,
-            keeps_tokens=keeps_tokens,
-            in_place=True,
-            device=name,
-            confirm=confirm,
-        )
+        options = replace(options, in_place=True, device=name, confirm=confirm)
         result = installing.install(session.home_hooks, home, staged, options)
     restored = replace(session, home=home, config_path=None)
     if is_second_home:
@@ -105,6 +99,7 @@ def restore_device(
     _introduce(restored, neighbors)
     report_restore(restored, replace(result, notes=(*port_notes, *result.notes)))
     _note_old_machine(home)
+    review_hold(restored, keeps_access=options.keeps_access, may_ask=not yes)
     loss = loss_of_agents(restored, result)
     if result.damage or result.missing or loss:
         point_to_good_copy(session, copy, recovery)

@@ -99,8 +99,11 @@ def status(
     try:
         now = present_status(session)
     except Unreachable:
+        from akshi_mesh.storage.hold import read_hold
         from sync.storage.migrations import protected_copy
 
+        if hold := read_hold(session.home.hold_path):
+            output.note(hold.describe())
         for warning in crash_warnings(last_crash(session.home)):
             output.note(warning)
         _note_kept_database(protected_copy(session.home.database_path))

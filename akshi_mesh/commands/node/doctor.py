@@ -33,6 +33,7 @@ from akshi_mesh.features.node.machine_checks import (
     run_check,
 )
 from akshi_mesh.process.home import shared_cache
+from akshi_mesh.storage.hold import CONFIRM, read_hold
 from identity.errors import AkshiError
 
 if TYPE_CHECKING:
@@ -111,6 +112,8 @@ def _findings(session: Session) -> Iterator[Finding]:
     yield run_check("home", lambda: _checked(session))
     if session.home.exists:
         yield from check_home(session.home)
+        if hold := read_hold(session.home.hold_path):
+            yield warned("hold", hold.describe().removesuffix(f": {CONFIRM}"), CONFIRM)
     config: Config | None = None
     try:
         config = session.last_config() if session.home.is_held() else session.config()

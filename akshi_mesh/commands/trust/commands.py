@@ -30,6 +30,7 @@ def register(app: click.Group) -> None:
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
     command(app, "show")(show)
     command(app, "remove")(remove)
+    command(app, "confirm")(confirm)
     command(app, "revoked")(revoked)
     derived_command(app, operations.accept_fork, _show_accepted)
 
@@ -260,6 +261,27 @@ def remove(
     from akshi_mesh.commands.devices.notes import note_restricted
 
     note_restricted(session, who)
+
+
+def confirm(
+    session: Session,
+    *,
+    except_: Annotated[
+        list[str] | None,
+        Option("--except", metavar="NAME", help="Withdraw this first, as in peer:bob. Repeatable."),
+    ] = None,
+    dry_run: Annotated[bool, Option(help="Only list what is on hold, with its names.")] = False,
+) -> None:
+    """End the hold that follows a restore or a repair.
+
+    The node may have forgotten what you have withdrawn. Until you confirm, its peers, tokens,
+    secrets and payments are on hold, and tasks that could need them wait.
+
+    Example: akshi-node trust confirm --except peer:laptop --except token:editor
+    """
+    from akshi_mesh.commands.trust import confirming
+
+    confirming.confirm(session, except_ or (), is_preview=dry_run)
 
 
 def _note_rules(session: Session, who: str) -> None:

@@ -19,12 +19,14 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.client.config import ClientsConfig
+from akshi_mesh.features.client.hooks import suspend_tokens
 from akshi_mesh.features.client.operations import ClientInfo, NewClient
 from akshi_mesh.features.client.push import PUSHES, RETIRED, PushStore
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.home import did_of
 from akshi_mesh.process.machine_clock import settled_ms
 from akshi_mesh.storage.audit_log import AuditLog
+from akshi_mesh.storage.hold import UNREADABLE
 from akshi_mesh.storage.lifetimes import Lifetimes
 from identity.keys import Did, SignedFormat
 from identity.trust import CapRight, DailySpend, Right, is_petname
@@ -603,6 +605,8 @@ def build(
         for notify in node.client_removed:
             notify(client)
 
+    if node.hold.current is UNREADABLE:  # it cannot say whether the tokens were kept
+        suspend_tokens(node.database)
     service = ClientService(
         node.database,
         node.trust,

@@ -15,6 +15,7 @@ from akshi_mesh.features.fleet.host import FleetHost
 from akshi_mesh.features.fleet.member import FleetMember
 from akshi_mesh.features.fleet.registrar_client import LOOK_AT_REGISTRAR
 from akshi_mesh.features.fleet.registrar_server import ADDRESS_S, SOURCE
+from akshi_mesh.storage.hold import CONFIRM, AccessKind
 from akshi_mesh.transport.broker_url import BrokerUrl
 from identity.errors import IdentityError
 from identity.keys import Did
@@ -171,6 +172,9 @@ class MemberLookups:
     async def _refresh(self, question: _Lookup, tag: str, who: str) -> None:
         if question.members:
             question.fresh_until = trio.current_time() + AWAY_S
+        if self._node.hold.holds(AccessKind.PEERS):
+            question.failure = PeerSilent("this node is on hold", hint=CONFIRM)
+            return
         # Set this first, so that it remains if the lookup is cancelled or times out.
         question.failure = PeerSilent("the registrar did not respond", hint=LOOK_AT_REGISTRAR)
         try:

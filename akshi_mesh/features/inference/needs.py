@@ -14,6 +14,7 @@ from akshi_mesh.api.readiness import Lack
 from akshi_mesh.features.inference.config import SET_PRICES
 from akshi_mesh.features.inference.router import Router
 from akshi_mesh.features.inference.routes import RouteSpec, is_loopback
+from akshi_mesh.storage.hold import AccessKind
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.pacing.ticks import wait_tick
@@ -70,6 +71,21 @@ class ModelNeeds:
             yield Lack(state="no-model", why="this node has no model", hint=hint)
         elif all(found) and found[0] is not None:
             yield found[0]
+
+    def access(self) -> set[AccessKind]:
+        """Return the kinds of access that any model needs, because a prompt may name any."""
+        needed = set()
+        for state in self.router.states.values():
+            route = state.spec
+            if route.node:
+                needed.add(AccessKind.PEERS)
+            elif not is_loopback(route.base_url):
+                needed.add(AccessKind.AGENTS)
+            if self.secrets.names_for(route.user, route.url, "POST"):
+                needed.add(AccessKind.SECRETS)
+            if route.price and (route.price.million_in.micro or route.price.million_out.micro):
+                needed.add(AccessKind.MONEY)
+        return needed
 
     def _lack(self, agent: AgentSpec, route: RouteSpec) -> Lack | None:
         if lack := next(iter(self.missing_secrets(route.user)), None):

@@ -269,6 +269,7 @@ def build(node: NodeContext) -> InferenceService:
         is_watched=lambda: bool(node.trust.store.fleets),
     )
     node.hooks.needs.append(needs.lacks)
+    node.hold.access_of_models.fill(needs.access)
     node.runs += [router.side.run, router.connections.run, clients.run, needs.run]
     node.runs.append(router.late.run)
     node.runs.append(Lender(node, router, clients).run)

@@ -42,6 +42,7 @@ from akshi_mesh.process.logs import dropped_lines
 from akshi_mesh.process.loop_monitor import HeldTurns
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.process.restart import Restart, manual_restart_hint
+from akshi_mesh.storage.hold import CONFIRM
 from akshi_mesh.transport.address import Address, PeerAddress
 from akshi_mesh.transport.base import LinkCause, LinkInfo, LinkState
 from akshi_mesh.transport.errors import (
@@ -363,6 +364,7 @@ class NodeService:
         moment = now()
         up_s = moment.mono_s - self._node.started.mono_s
         kept = protected_copy(self._home.database_path)
+        hold = self._node.hold.current
         return {
             "did": str(self.did),
             "member": self.peers.own_membership(),
@@ -399,6 +401,9 @@ class NodeService:
                 for key, label in self._node.trust.former_peers().items()
                 if label
             },
+            "hold": {"kinds": sorted(hold.kinds), "why": hold.why, "hint": CONFIRM}
+            if hold
+            else None,
             "warnings": list(self._warnings()),
         }
 
@@ -407,6 +412,8 @@ class NodeService:
         await self._disk.measure()
 
     def _warnings(self) -> Iterator[str]:
+        if hold := self._node.hold.current:
+            yield hold.describe()
         yield from map(str, self._node.config.notes)
         for warnings in self._node.warnings:
             yield from warnings()

@@ -465,6 +465,7 @@ class Broker:
     _: KW_ONLY
     audit: AuditPort
     now_ms: Callable[[], int]
+    require_confirmed: Callable[[], None] = lambda: None  # raises PortRefused during a hold
 
     def __post_init__(self) -> None:
         self.uses: dict[tuple[str, str, str], SecretUse] = {}
@@ -601,6 +602,7 @@ class Broker:
             log.warning("secrets.kept", why=str(failure))
 
     def _injection(self, held: Held, agent: str) -> Injection:
+        self.require_confirmed()
         binding = held.binding
         if self.grants.revoked(binding.name, agent, binding.place):
             why = f"access to secret {binding.name!r} is revoked"

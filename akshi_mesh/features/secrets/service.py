@@ -31,6 +31,7 @@ from akshi_mesh.features.secrets.operations import SecretInfo
 from akshi_mesh.features.secrets.vault import LIST, KeyKind
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.storage.hold import AccessKind
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable
 from sandbox.pacing.signal import Signal
@@ -423,6 +424,7 @@ def build(node: NodeContext, known: KnownSecrets) -> SecretsService:
     reloaded = Signal()
     service = _service(node, known)
     node.vault = service
+    node.hold.has_secrets.fill(lambda: bool(known.held))
     known.listeners = node.secrets_changed
     node.hooks.needs.append(
         lambda agent: (
@@ -448,7 +450,13 @@ def build_offline(node: StoppedNode) -> SecretsService:
 
 def _service(node: NodeContext | StoppedNode, known: KnownSecrets) -> SecretsService:
     return SecretsService(
-        Broker(known, SecretRevocations(node.database), audit=node.audit, now_ms=wall_ms),
+        Broker(
+            known,
+            SecretRevocations(node.database),
+            audit=node.audit,
+            now_ms=wall_ms,
+            require_confirmed=lambda: node.hold.require(AccessKind.SECRETS),
+        ),
         sources=node.config.secrets,
         audit=node.audit,
         database=node.database,

@@ -774,6 +774,7 @@ def build(
         agents=node.agents,
         operators=operators,
         questions=questions,
+        is_on_hold=lambda agent: node.hold.delays(node.agents.get(agent)),
         is_queued=is_queued,
         links=node.links.links,
         entries=entries,

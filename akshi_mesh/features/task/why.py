@@ -22,6 +22,7 @@ from akshi_mesh.presentation import human
 from akshi_mesh.presentation.escape import MARK, TRACEBACK, escape_text
 from akshi_mesh.presentation.questions import reply_command
 from akshi_mesh.presentation.timeline import describe_awaited, timeline_rows
+from akshi_mesh.storage.hold import CONFIRM
 from akshi_mesh.storage.reason_texts import missing_right_in, missing_scope_in, missing_trust_in
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.transport.limits import THROUGH
@@ -277,6 +278,7 @@ class Explainer:
     clock: Callable[[], Moment]
     is_queued: Callable[[bytes], bool]  # whether a task's approval request waits behind others
     providers: Providers
+    is_on_hold: Callable[[str], bool] = lambda _agent: False  # whether the node's hold delays it
 
     async def renew(self, view: TaskView) -> None:
         """Ask the peer that runs an unfinished task for the current state of its agents.
@@ -423,6 +425,8 @@ class Explainer:
                 f"it is waiting for an operator: {why}",
                 f"akshi-node task resume {view.id.hex()}",
             )
+        if self.is_on_hold(view.agent):
+            return "it is waiting for an operator: this node is on hold", CONFIRM
         for request in self.questions(view.id):
             if request.state is ApprovalState.PENDING:
                 why = (

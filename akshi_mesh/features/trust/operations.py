@@ -203,6 +203,15 @@ async def revoked(trust: TrustService, revocation: bytes) -> TrustedInfo:
     return trust.info(trust.take_revocation(revocation))
 
 
+@operations.changes(offline=True, urgent=True)
+async def confirm(trust: TrustService) -> Done:
+    """End the hold that follows a restore or a repair.
+
+    First remove whatever was withdrawn after the backup. Suspended tokens need `client.confirm`.
+    """
+    return {"note": "the hold has ended" if trust.lift_hold() else "this node is not on hold"}
+
+
 @operations.changes(offline=True)
 async def accept_fork(
     trust: TrustService, who: Annotated[str, "A DID, or the name given with --name."]

@@ -94,6 +94,7 @@ class TrustService(TrustManager):
         self._has_forked = has_forked
         self._config = config
         self._me = me
+        self.lift_hold: Callable[[], bool] = bool  # returns whether the node was on hold
 
     def add(
         self,
@@ -551,6 +552,7 @@ def build(node: NodeContext, grants: Grants, *, withdraw: Callable[[bytes], bool
         config=lambda: node.config,
     )
     service.reserve = node.reserve
+    service.lift_hold = partial(_lift_hold, node)
     service.members = _book(node, service, network=lambda: node.network)
     service.before_write(partial(_withdraw_of_removed, node, grants.withdraw_key))
     service.before_write(noting(node.audit))
@@ -591,6 +593,7 @@ def build_offline(node: StoppedNode) -> TrustService:
         config=lambda: node.config,
     )
     service.reserve = node.reserve
+    service.lift_hold = partial(_lift_hold, node)
     service.members = _book(node, service, network=lambda: node.config.mesh.network)
     service.before_write(partial(_withdraw_of_removed, node, withdraw))
     service.before_write(note)
@@ -624,6 +627,12 @@ def _withdraw_of_removed(
             withdraw(trusted.public_key)
             for on_untrust in node.home_hooks.on_untrust:
                 on_untrust(node.database, trusted.public_key, node.reserve)
+
+
+def _lift_hold(node: NodeContext | StoppedNode) -> bool:
+    from akshi_mesh.features.trust.on_hold import lift  # few commands need it
+
+    return lift(node)
 
 
 def _has_forked(database: Database, author: bytes) -> bool:

@@ -115,6 +115,7 @@ SENTENCES: Final[Mapping[str, Mapping[str, str]]] = {
         "started": "This node started",
         "stopped": "This node stopped",
         "restored": "This node was restored from a backup",
+        "confirmed": "You confirmed the access that was on hold",
     },
     "kill-switch": {"on": "Payments were stopped", "off": "Payments were allowed again"},
 }

@@ -63,7 +63,7 @@ def test_restart_prints_what_the_upgrade_changed_once(server):
 @pytest.mark.parametrize("release", ["0ab1d61e", "87278921", "0d406cc91"])
 def test_restored_home_is_upgraded(tmp_path, release):
     node = Node(tmp_path / "home")
-    node.with_passphrase("restore", str(FIXTURES / release / "backup.akshi"))
+    node.with_passphrase("restore", str(FIXTURES / release / "backup.akshi"), "--keep-access")
     with node.running("--hold", *LOCAL):
         limits = written(node)["clerk"].get("limits", {})
         assert ("workers" in limits) is (VERSIONS[release] == "0.1.0")

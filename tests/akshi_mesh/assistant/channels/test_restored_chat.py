@@ -34,7 +34,9 @@ def test_reminder_that_fell_due_after_the_backup_reaches_the_phone(monkeypatch, 
         monkeypatch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
         node.must("backup", str(directory / "backup"))
         node.home.rename(directory / "old")
-        node.must("restore", str(directory / "backup"), *["--keep-chats"][:keeps_chats])
+        node.must(
+            "restore", str(directory / "backup"), "--keep-access", *["--keep-chats"][:keeps_chats]
+        )
         monkeypatch.delenv("AKSHI_PASSPHRASE_FILE")
         world.wait_until(lambda: time.time() * 1_000 > job["next_ms"], "the reminder's time")
         with world.running(node):

@@ -273,7 +273,7 @@ def test_restore_keeps_the_agent_and_its_rollback(wheels, tmp_path, monkeypatch)
     node.must("backup", file)
     shutil.rmtree(node.process.home.environments_path)
     shutil.rmtree(node.home)
-    node.must("restore", file)
+    node.must("restore", file, "--keep-access")
     with world.running(node):
         assert answer(node, "saved") == "native 14"
         node.must("agents", "rollback", "saved")

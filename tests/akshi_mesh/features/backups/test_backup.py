@@ -2,7 +2,6 @@
 
 import io
 import re
-import shlex
 import shutil
 import tarfile
 from contextlib import closing
@@ -24,7 +23,6 @@ from akshi_mesh.features.invite import service as invite
 from akshi_mesh.features.secrets import known
 from akshi_mesh.features.secrets.vault import KeyKind, Vault
 from akshi_mesh.process.home import Home
-from akshi_mesh.program.main import main
 from identity.keys import SigningKey
 from sandbox.agent_spec import AgentSpec
 from sandbox.rules.labels import CLEAN, Label
@@ -190,7 +188,7 @@ def test_backup_without_a_database_is_not_recorded_for_doctor(
     assert not marker.exists()
 
 
-def test_restore_hints_how_to_end_grants_and_spending(
+def test_restore_lists_grants_and_payments_until_they_are_withdrawn(
     tmp_path: Path, run: Run, capsys: pytest.CaptureFixture[str]
 ) -> None:
     old = world.node(tmp_path, "old")
@@ -199,8 +197,9 @@ def test_restore_hints_how_to_end_grants_and_spending(
     for home, hinted in (("new", 2), ("newer", 0)):
         assert run("old" if hinted else "new", "backup", str(tmp_path / f"{home}.akshi")) == 0
         assert run(home, "restore", str(tmp_path / f"{home}.akshi")) == 0
-        hints = re.findall("hint: akshi-node (.* (?:remove .*|kill))", capsys.readouterr().err)
-        assert [main(shlex.split(hint)) for hint in hints] == [0] * hinted
+        names = re.findall(r"   (grant:\w+|payments)", capsys.readouterr().err)
+        assert len(names) == hinted
+        assert run(home, "trust", "confirm", *(f"--except={name}" for name in names)) == 0
 
 
 def test_restore_withdraws_open_invitations(tmp_path: Path, run: Run) -> None:
@@ -217,7 +216,7 @@ def test_restore_withdraws_open_invitations(tmp_path: Path, run: Run) -> None:
     database.close()
 
 
-def test_restore_lists_peers_and_clients_with_removal_hints(
+def test_restore_lists_peers_and_clients_by_the_names_that_withdraw_them(
     tmp_path: Path, run: Run, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run("old", "init") == 0
@@ -229,13 +228,10 @@ def test_restore_lists_peers_and_clients_with_removal_hints(
             database.execute("INSERT INTO clients VALUES (?, ?, '[]', '[]', NULL, ?, 0, 0)", row)
     database.close()
     assert run("old", "backup", str(tmp_path / "file")) == 0
-    assert run("new", "restore", str(tmp_path / "file"), "--keep-tokens") == 0
-    hints = re.findall("hint: akshi-node (.* remove .*)", capsys.readouterr().err)
-    assert [hint.split()[-3:] for hint in hints] == [
-        ["trust", "remove", "bob"],
-        ["client", "remove", "editor"],
-    ]
-    assert [main(shlex.split(hint)) for hint in hints] == [0, 0]
+    assert run("new", "restore", str(tmp_path / "file")) == 0
+    names = re.findall(r"(?:peer|token):\w+", capsys.readouterr().err)
+    assert names == ["peer:bob", "token:editor"]
+    assert run("new", "trust", "confirm", *(f"--except={name}" for name in names)) == 0
     capsys.readouterr()
     assert run("new", "trust", "list") == run("new", "client", "list") == 0
     assert re.findall("bob|editor|ended", capsys.readouterr().out) == ["ended"]
@@ -392,13 +388,13 @@ def test_restore_rejects_archive_entries_outside_home(tmp_path: Path, kind: str)
     assert not (tmp_path / "up").exists()
 
 
-def test_restore_hints_removal_of_approving_device(tmp_path, run, capsys):
+def test_restore_lists_an_approving_device(tmp_path, run, capsys):
     laptop = str(SigningKey.from_seed(bytes(32)).did)
     assert run("old", "init") == 0
     assert run("old", "trust", "add", laptop, "--name", "laptop", "--approves") == 0
     assert run("old", "backup", str(tmp_path / "file")) == 0
     assert run("new", "restore", str(tmp_path / "file")) == 0
-    assert "trust remove laptop --approves" in capsys.readouterr().err
+    assert "approves:laptop" in capsys.readouterr().err
 
 
 @pytest.mark.usefixtures("file")

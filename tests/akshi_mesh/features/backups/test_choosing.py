@@ -143,6 +143,7 @@ def test_dialog_pauses_a_task_that_was_sent_before_the_restore(directory):
         with Terminal("restore", "--from", "server", "--home", str(laptop.home)) as terminal:
             terminal.say("n", at="Was the device stolen")
             terminal.say(code, at="recovery code:")
+            terminal.say("nothing", at="What have you withdrawn")
             terminal.say("", at="Pause the tasks")
             terminal.say("n", at="Start it now?")
             while terminal.read():

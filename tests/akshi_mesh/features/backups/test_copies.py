@@ -76,6 +76,7 @@ def test_dead_device_comes_back_with_its_phone_and_all_that_it_knew(directory):
                 terminal.say("y", at="Do you still have the phone")
                 terminal.see(str(notes))
                 terminal.say("", at="Restore the folders there?")
+                terminal.say("nothing", at="What have you withdrawn")
                 terminal.say("", at="Pause the tasks")
                 terminal.say("", at="Start it now?")
                 terminal.see("starting the node")
@@ -231,7 +232,7 @@ def test_node_without_a_group_copies_to_a_folder_and_founds_its_group_with_that_
         server.must("backup", "--off")
         assert "are off" in server.type("backup", "--now").err
         assert not (server.home / "copies/own").exists()
-    restore = ("restore", str(directory / "usb"), "--yes")
+    restore = ("restore", str(directory / "usb"), "--keep-access", "--yes")
     assert world.typed(directory / "new", *restore, stdin=OTHER_CODE.encode()).code == 2
     assert not (directory / "new").exists()
     restored = world.typed(directory / "new", *restore, stdin=code.encode())
@@ -267,7 +268,7 @@ def test_copy_needs_the_owners_permit_for_the_key_inside(directory, forged):
     ]
     content = [piece for entry in entries for piece in pieces.pieces_of(entry)]
     make_part(directory / "copy/full", content, key=signer, recovery=recovery)
-    restore = ("restore", str(directory / "copy"), "--yes")
+    restore = ("restore", str(directory / "copy"), "--keep-access", "--yes")
     done = world.typed(directory / "new", *restore, stdin=OTHER_CODE.encode())
     assert Home(directory / "new").exists == (forged == "nothing"), done
     assert ("invalid copy" in done.err) == (forged != "nothing")

@@ -107,7 +107,7 @@ def test_each_node_returns_from_its_copy_and_all_from_their_backups(directory, m
             shutil.rmtree(node.home)
             world.wait_until(lambda a=node, b=holder: not b.is_linked(a.did), "the end of the link")
             path = next(row["path"] for row in held(holder) if row["device"] == node.name)
-            restored = node.type("restore", path, "--yes", stdin=code)
+            restored = node.type("restore", path, "--keep-access", "--yes", stdin=code)
             assert restored.code == 0, restored
             assert everything(node) == before
             node.start(listen=addresses[node.name])
@@ -126,7 +126,7 @@ def test_each_node_returns_from_its_copy_and_all_from_their_backups(directory, m
         with monkeypatch.context() as patch:
             patch.setenv("AKSHI_PASSPHRASE_FILE", str(directory / "passphrase"))
             for node in nodes:
-                node.must("restore", str(directory / f"{node.name}.akshi"))
+                node.must("restore", str(directory / f"{node.name}.akshi"), "--keep-access")
         assert [everything(node) for node in nodes] == states
 
         for node in nodes:

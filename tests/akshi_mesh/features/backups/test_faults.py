@@ -68,7 +68,12 @@ def test_edit_comes_back_after_the_notes_disk_is_lost(directory):
         kill(server, laptop)
         shutil.rmtree(server.home)
         restored = world.typed(
-            server.home, "restore", held(laptop)[0]["path"], "--yes", stdin=mesh.stdin
+            server.home,
+            "restore",
+            held(laptop)[0]["path"],
+            "--keep-access",
+            "--yes",
+            stdin=mesh.stdin,
         )
         assert (restored.code, good in restored.err) == (0, True)
         server.start()

@@ -34,7 +34,7 @@ def restore(mesh, source, home):
     """Restore a copy into `home`. Return the node, the command's notes, and its files."""
     restored = world.node(home.parent, home.name)
     shutil.rmtree(restored.home)
-    done = restored.type("restore", str(source), "--yes", stdin=mesh.stdin)
+    done = restored.type("restore", str(source), "--keep-access", "--yes", stdin=mesh.stdin)
     assert done.code == 0, done.err
     files = restored.process.home.files_path.rglob("*")
     return restored, done.err, {path.read_bytes() for path in files if path.is_file()}

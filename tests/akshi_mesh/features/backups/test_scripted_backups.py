@@ -36,5 +36,5 @@ def test_files_dated_after_2262_are_backed_up_and_restored(node, tmp_path):
         os.utime(path, (YEAR_2300_S, YEAR_2300_S))
     node.with_passphrase("backup", str(tmp_path / "file"))
     restored = Node(tmp_path / "new")
-    restored.with_passphrase("restore", str(tmp_path / "file"))
+    restored.with_passphrase("restore", str(tmp_path / "file"), "--keep-access")
     assert (restored.home / "clerk.py").read_text() == "# later"

@@ -294,7 +294,7 @@ def test_progress_survives_a_salvage_and_waits_after_a_restore(monkeypatch):
             patch.setenv("AKSHI_PASSPHRASE_FILE", str(passphrase))
             node.must("backup", str(directory / "backup"))
             node.home.rename(directory / "old")
-            notes = node.must("restore", str(directory / "backup")).err
+            notes = node.must("restore", str(directory / "backup"), "--keep-access").err
         assert "handled again" in " ".join(notes.split())
         with world.running(node):
             append(node, "monitor", 2)

@@ -74,11 +74,11 @@ def test_files_return_after_a_restore_and_after_fsck(tmp_path, monkeypatch):
             assert with_passphrase("backup", "all", "--files") == b"akshi backup 3"
             ada.process.stop()
             shutil.rmtree(ada.home)
-            with_passphrase("restore", "plain")
+            with_passphrase("restore", "plain", "--keep-access")
             assert paths_with(ada, b"shared")
             shutil.rmtree(ada.home)
             with_passphrase("restore", "bare", "--check")
-            with_passphrase("restore", "bare")
+            with_passphrase("restore", "bare", "--keep-access")
             assert not paths_with(ada, b"shared")
             ada.must("fsck")
             ada.start()
@@ -109,7 +109,7 @@ def test_backup_right_after_a_repair_has_the_files(tmp_path, monkeypatch):
         monkeypatch.setenv("AKSHI_PASSPHRASE_FILE", str(tmp_path / "passphrase"))
         ada.must("backup", str(tmp_path / "backup"))
         shutil.rmtree(ada.home)
-        ada.must("restore", str(tmp_path / "backup"))
+        ada.must("restore", str(tmp_path / "backup"), "--keep-access")
         assert paths_with(ada, b"roof")
         assert paths_with(ada, b"wall")
         assert "2 of 2 sizes match" in checked

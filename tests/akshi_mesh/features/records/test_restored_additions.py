@@ -69,7 +69,7 @@ def restore(node):
     address = node.address
     node.process.stop()
     shutil.rmtree(node.home)
-    node.must("restore", str(node.home.with_name("backup")))
+    node.must("restore", str(node.home.with_name("backup")), "--keep-access")
     node.start(listen=address)
 
 

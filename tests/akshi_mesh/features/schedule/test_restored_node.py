@@ -29,7 +29,9 @@ def test_restore_holds_a_task_and_unpairs_a_chat(monkeypatch):
         node.must("backup", str(directory / "backup"))
         world.wait_until(lambda: time.time() * 1_000 > job["next_ms"], "the task's time")
         node.home.rename(directory / "old")
-        notes = " ".join(node.must("restore", str(directory / "backup")).err.split())
+        notes = " ".join(
+            node.must("restore", str(directory / "backup"), "--keep-access").err.split()
+        )
         monkeypatch.delenv("AKSHI_PASSPHRASE_FILE")
         with world.running(node):
             status = node.must("status")
