@@ -430,6 +430,8 @@ async def join(view: View) -> Response:
     if joined.follows:
         journals = ", ".join(joined.follows)
         flash += f" The other machine can erase records and remove writers in: {journals}."
+    if joined.destroys:
+        flash += " After the undo time, its erasures also destroy this machine's own entries."
     if joined.brokers:
         flash += f" This machine uses the broker {', '.join(joined.brokers)}."
     if joined.relays_left_out:
