@@ -348,6 +348,15 @@ class ConversationTable:
         )
         return task_id
 
+    def opening(self, key: bytes, task_id: bytes) -> str | None:
+        """Return the message with which a task began, or None if it is no longer stored."""
+        message: str | None = self._db.value(
+            "SELECT message FROM conversation_messages WHERE key = ? AND task_id = ?"
+            " AND kind IN ('task', ?, ?) ORDER BY number LIMIT 1",
+            (key, task_id, UNFINISHED, UNAPPROVED),
+        )
+        return message
+
     def has_task(self, key: bytes, task_id: bytes) -> bool:
         sql = "SELECT 1 FROM conversation_messages WHERE key = ? AND task_id = ? LIMIT 1"
         return self._db.value(sql, (key, task_id)) is not None

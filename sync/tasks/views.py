@@ -7,7 +7,7 @@ from typing import Literal, NamedTuple
 from sync.clock import Moment
 from sync.errors import UnknownTask
 from sync.tasks import messages
-from sync.tasks.conversations import StoredQuestion
+from sync.tasks.conversations import StoredQuestion, sent_conversation
 from sync.tasks.label_bits import without_bits
 from sync.tasks.lifetime import received_expiry_ms, sent_expiry_ms
 from sync.tasks.lists import Page, TaskLists, Wanted
@@ -174,6 +174,29 @@ class TaskViews:
             return None
         copy = self._receiver.devices.copy_of(task.agent, task.context)
         return copy.peer, copy.agent, copy.context_id
+
+    def opening(self, task_id: bytes) -> str | None:
+        """Return the A2A Message with which a task began, or None if it is no longer stored."""
+        if (sent := self._store.sent.get(task_id)) is not None:
+            context_id = sent.context_id or task_id.hex()
+            kept = sent_conversation(sent.pool or sent.peer, sent.agent, context_id, sent.client)
+            if sent.reason == ERASED:
+                return None
+            if message := self.conversations.opening(kept.key, task_id):
+                return message
+        if (task := self._store.received.get(task_id)) is None or task.reason == ERASED:
+            return None
+        return task.message or self.conversations.opening(task.conversation_key, task_id)
+
+    def is_stopping(self, view: TaskView) -> bool:
+        """Return whether an unfinished task was told to stop."""
+        task = self._store.received.get(view.id) if view.role == "received" else None
+        return view.is_cancel_asked or (task is not None and task.cancel)
+
+    def is_cleaning_up(self, task_id: bytes) -> bool:
+        """Return whether a task of a local agent has begun its cleanup."""
+        task = self._store.received.get(task_id)
+        return task is not None and self._receiver.cleanups.has_begun(task)
 
     def held_back(self, view: TaskView) -> str:
         """Return the peer's stated reason for deferring a queued task, or an empty string."""

@@ -199,6 +199,8 @@ def test_dashboard_adds_assistant_with_tools(directory, visit):
         sees(page, "lists no models")
         page.get_by_label("Model", exact=True).fill("small")
         press(page, "Continue")
+        sees(page, "seems to be free")
+        press(page, "Test and add")
         sees(page, "It costs nothing")
         page.goto(f"{home_of(page)}/agents/~new")
         page.get_by_label("Instructions").fill(told := f'Say "ø".\n\n{SCRIPT}')
@@ -256,7 +258,7 @@ def test_dashboard_can_allow_refused_request_in_place(directory, visit):
         sees(page, " agents allow clerk journal")
         look(page, "refusal")
         press(page, "Allow it")
-        sees(page, "may now use journal")
+        sees(page, "may now use the agent's journal")
         say(page, "again")
         sees(page, "noted: again")
 
@@ -270,7 +272,7 @@ def test_dashboard_can_allow_refused_request_in_place(directory, visit):
         look(theirs, "refusal-there")
         for path in ("/agents/clerk", "/audit"):
             page.goto(home_of(page) + path)
-            sees(page, "A task of laptop may not use journal")
+            sees(page, "A task of laptop may not use the agent's journal")
             look(page, f"refusal{path.replace('/', '-')}")
         press(page, "Allow it")
         sees(page, "Allowed.")
@@ -278,7 +280,7 @@ def test_dashboard_can_allow_refused_request_in_place(directory, visit):
 
         page.goto(f"{home_of(page)}/agents/clerk")
         confirm(page, "Revoke")
-        sees(page, "clerk may no longer use journal")
+        sees(page, "clerk may no longer use the agent's journal")
         assert "no capability journal" in server.ask("self/clerk", "x")["why"]
 
 

@@ -473,7 +473,7 @@ def get(
 
     Example: akshi-node task get 9b1c02de
     """
-    task = session.call(operations.get, task_id)
+    task = session.call(operations.get, task_id, with_input=not session.as_json)
     answers.save_options(save, if_exists)
     saved: list[str] = []
     answers.save_files(session, task, save, if_exists=if_exists, saved=saved)
@@ -491,7 +491,7 @@ def get(
         [
             ("id      ", task["id"]),
             ("message ", task["message_id"] or "-"),
-            ("text    ", task["title"] or "-"),
+            ("text    ", task.get("input") or task["title"] or "-"),
             ("agent   ", _agent_of(task, _names(session))),
             ("state   ", TaskState(task["state"]).word),
             *([("outcome ", outcome)] if outcome else ()),

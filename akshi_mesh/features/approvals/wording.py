@@ -283,7 +283,7 @@ def _plain(info: ApprovalInfo) -> Phrase:
         return tool_outline(info)
     about = info["summary"].removeprefix(f"{info['function']} ")
     heading = KINDS.get(info["function"], _UNKNOWN).outline or f"use {info['function']}"
-    return Phrase(heading, f"use {info['capability']}: {about}", ())
+    return Phrase(heading, f"{heading}: {about}", ())
 
 
 def _plain_decision(info: ApprovalInfo) -> Phrase:

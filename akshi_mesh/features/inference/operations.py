@@ -195,7 +195,7 @@ def with_prices(route: dict[str, Any], *, price_in: str, price_out: str) -> dict
 
 
 def with_gateway_prices(route: dict[str, Any], *, price_in: str, price_out: str) -> dict[str, Any]:
-    """Return a route that seemed free, with the prices that the user entered because it has a key.
+    """Return a route that seemed free, with the prices that the user entered for it.
 
     A server that charges passes prompts on, so it is not local. Zero prices change nothing.
     """

@@ -58,6 +58,9 @@ class TaskInfo(TypedDict):
             asked said no. With ``unknown``, an action may or may not have happened.
         stage: the first 200 characters of the agent's last progress text, if it has sent one.
         error: the error that has paused the task. Only the owner of its agent's node gets it.
+        is_stopping: set if an unfinished task was told to stop.
+        is_cleaning_up: set while a cancelled or expired task cleans up, on its agent's node.
+        input: the text and the data that the task was sent, if this node still stores them.
     """
 
     id: str
@@ -89,6 +92,9 @@ class TaskInfo(TypedDict):
     outcome: NotRequired[Literal["completed", "rejected", "failed", "unknown"]]
     stage: NotRequired[str]
     error: NotRequired[str]  # only from `get`
+    is_stopping: NotRequired[bool]
+    is_cleaning_up: NotRequired[bool]
+    input: NotRequired[str]  # only from `get` with `with_input`
     cursor: NotRequired[str]  # only from `list_`
     piece: NotRequired[str]  # only from `wait` with `shown`
 
@@ -741,9 +747,14 @@ async def erase(tasks: TaskService, task_id: TaskId, *, context_id: str | None =
 
 
 @operations.reads(for_clients=True)
-async def get(tasks: TaskService, caller: Caller, task_id: TaskId) -> TaskInfo:
+async def get(
+    tasks: TaskService, caller: Caller, task_id: TaskId, *, with_input: bool = False
+) -> TaskInfo:
     """Return one task."""
-    return tasks.get(caller, task_id)
+    info = tasks.get(caller, task_id)
+    if with_input and (text := tasks.input_of(bytes.fromhex(info["id"]))):
+        info["input"] = text
+    return info
 
 
 @operations.reads(for_clients=True)

@@ -437,6 +437,15 @@ class TaskService:
             info["error"] = error
         return info
 
+    def input_of(self, task_id: bytes) -> str:
+        """Return the text and the data of a task's first message, or "" if it is not stored."""
+        parts = json.loads(self.mesh.tasks.views.opening(task_id) or "{}").get("parts", ())
+        return "\n".join(
+            part["text"] if "text" in part else json.dumps(part["data"], ensure_ascii=False)
+            for part in parts
+            if "text" in part or "data" in part
+        )
+
     def shown(self, view: TaskView) -> TaskInfo:
         """Convert a task to its API form, and record that the caller has seen any failure.
 
@@ -707,6 +716,11 @@ class TaskService:
             info["never_ran"] = True
         if view.is_ended:
             info["outcome"] = outcome_of(view, result)
+            return info
+        views = self.mesh.tasks.views
+        if view.id in self.mesh.tasks.cleanups.due() or views.is_stopping(view):
+            info["is_stopping"] = True
+            info["is_cleaning_up"] = views.is_cleaning_up(view.id)
         return info
 
     def _question(self, view: TaskView) -> TaskQuestion | None:

@@ -9,14 +9,23 @@ from typing import Final
 from sandbox.errors import FaultCode
 from sandbox.rules import budget
 
-# What follows these codes explains the refusal. The codes that are English words stay.
+# What follows these codes explains the refusal.
 _REDUNDANT: Final = (
     *(code for code in FaultCode if "-" in code),
     *(budget.NO_BUDGET, budget.BUDGET_EXCEEDED, budget.PER_ACTION),
     *(budget.RAIL_NOT_ALLOWED, budget.KILL_SWITCH, "approval_timeout"),
 )
-_CODE: Final = re.compile(r"(?<!\S)([a-z_-]{1,40}): ")
-_DENIED: Final = re.compile(r"(?<!\S)(?:approval-denied: (?:approval_denied)?|approval_denied)")
+_CODE: Final = re.compile(r'(?<![^\s"])([a-z_-]{1,40}): ')  # a peer's reason is in quotes
+# These codes are English words too, so they only count at the start of a clause.
+_WORD_CODE: Final = re.compile(r'(?:\A|(?<=: )|(?<= says "))(unknown|invalid|unavailable): ')
+_CLAUSES: Final = {
+    "unknown": "the outcome is unknown: ",
+    "invalid": "the call was invalid: ",
+    "unavailable": "",
+}
+_DENIED: Final = re.compile(
+    r'(?<![^\s"])(?:approval-denied: (?:approval_denied)?|approval_denied)'
+)
 
 
 def without_codes(why: str) -> str:
@@ -27,4 +36,5 @@ def without_codes(why: str) -> str:
     """
     denied = "the request was denied"
     why = _DENIED.sub(lambda found: f"{denied}: " if found[0].endswith(" ") else denied, why)
-    return _CODE.sub(lambda found: "" if found[1] in _REDUNDANT else found[0], why)
+    why = _CODE.sub(lambda found: "" if found[1] in _REDUNDANT else found[0], why)
+    return _WORD_CODE.sub(lambda found: _CLAUSES[found[1]], why)

@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
 from typing import Final
 from urllib.parse import urlencode
 
@@ -155,7 +156,7 @@ async def _for_agent(view: View, command: str, agent: str, rule: str, *, is_here
     elif is_open := name == "filesystem":
         is_held = any(path.endswith(target.removeprefix("PATH")) for path in covers or ())
     else:
-        is_held = covers is not None and (not target or _spelled(name, target) in covers)
+        is_held = covers is not None and (not target or _covers(name, covers, target))
     if is_open:
         blank = ("target", *BLANKS[name])
         return Offer(command, agent, f"use {capability(name)}", action, fields, blank, "", is_held)
@@ -163,12 +164,24 @@ async def _for_agent(view: View, command: str, agent: str, rule: str, *, is_here
     return Offer(command, agent, f"use {capability(rule)}", action, fields, is_held=is_held)
 
 
-def _spelled(name: str, target: str) -> str:
-    """Normalize a capability's `target`, such as a URL, to the form that `agents caps` prints."""
-    try:
-        return str(EndpointRule.parse(target)) if name == "http_fetch" else target
-    except MalformedInput:
-        return target
+def _covers(name: str, entries: Iterable[str], target: str) -> bool:
+    """Return whether one of a capability's allowlist `entries` allows all that `target` would."""
+    for entry in entries:
+        with suppress(MalformedInput):  # the entry is an S3 prefix
+            if name == "http_fetch":
+                is_covered = EndpointRule.parse(entry).includes(EndpointRule.parse(target))
+            else:
+                is_covered = fnmatchcase(target, entry)
+            if is_covered:
+                return True
+    return False
+
+
+def _holds(held: Sequence[str], right: str) -> bool:
+    """Return whether a peer's permissions `held` include `right`, or a wider one."""
+    name, _, target = right.partition(":")
+    entries = [text.removeprefix(f"{name}:") for text in held if text.startswith(f"{name}:")]
+    return right in held or name in held or bool(target and _covers(name, entries, target))
 
 
 async def _for_peer(
@@ -196,8 +209,8 @@ async def _for_peer(
         who = f"A task of any member with the tag {tags[0]}" if lines else ""
     is_held = has is not None and all(
         (
-            {*allow} <= {*has.allow} or "a2a:*" in has.allow,
-            all({cap, cap.partition(":")[0]} & {*has.caps} for cap in caps),
+            all(_holds(has.allow, right) for right in allow),
+            all(_holds(has.caps, cap) for cap in caps),
             has.spend or not pays,
         )
     )

@@ -43,6 +43,7 @@ from akshi_mesh.gateways.dashboard.hints import hint_parts, runnable
 from akshi_mesh.gateways.dashboard.markdown import to_html
 from akshi_mesh.gateways.dashboard.peer_rights import peer_rights
 from akshi_mesh.gateways.dashboard.session import BrowserSession
+from akshi_mesh.gateways.dashboard.task_status import describe_status
 from akshi_mesh.gateways.dashboard.times import clock, due, iso, owner_zone, zone_name
 from akshi_mesh.gateways.dashboard.wording import capability, infinitive, right, writer
 from akshi_mesh.presentation.escape import escape_text, unhidden
@@ -254,6 +255,7 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
         auto_reload=False,
     )
     found.filters.update(clock=clock, due=due, iso=iso, zone_name=zone_name)
+    found.filters.update(status=describe_status)
     found.filters.update(did=short_did, capital=_capital_unless_name, without_codes=without_codes)
     found.filters.update(right=right, capability=capability, writer=writer)
     found.filters.update(size=size, json=partial(json.dumps, ensure_ascii=False))

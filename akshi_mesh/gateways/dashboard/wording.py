@@ -15,7 +15,9 @@ from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, act
 from akshi_mesh.gateways.dashboard.sentences import SENTENCES, name_of, sentence, server_of
 from akshi_mesh.presentation.escape import TRACEBACK
 from akshi_mesh.storage.reason_texts import is_missing_model
+from sandbox.errors import MalformedInput
 from sandbox.rules.budget import INFERENCE
+from sandbox.rules.endpoint import METHODS, EndpointRule
 
 # The deployment steps shown as recent activity. The audit page shows all steps.
 _DEPLOYED: Final = {
@@ -35,6 +37,19 @@ _INFINITIVES: Final = {
     **{f"{verb}d": verb for verb in ("move", "pause", "schedule", "use")},
     "forgot": "forget",
     "kept": "keep",
+}
+_TARGET_NOUNS: Final = {
+    "a2a": "agent",
+    "filesystem": "folder",
+    "inference": "model",
+    "journal": "journal",
+    "mcp": "tool",
+}
+_WHOLE_CAPABILITIES: Final = {
+    "a2a": "other agents",
+    "database": "the agent's database",
+    "inference": "models",
+    "journal": "the agent's journal",
 }
 _FIRST_VERB: Final = re.compile(r"\A(\S+: )?(\w+)")  # a subtask's step starts with its agent
 
@@ -98,16 +113,38 @@ def capability(text: str) -> str:
     """Return a capability's display name.
 
     >>> capability("a2a"), capability("mcp:files/read")
-    ('other agents', 'tools files/read')
+    ('other agents', 'the tool files/read')
     """
     name, _, target = text.partition(":")
-    if name == "a2a":
-        return f"other agents {target}".rstrip()
+    if name == "http_fetch":
+        return _web_access(target)
+    if target and name in _TARGET_NOUNS:
+        return f"the {_TARGET_NOUNS[name]}{'s' if '*' in target else ''} {target}"
+    if name in _WHOLE_CAPABILITIES:
+        return _WHOLE_CAPABILITIES[name]
     if name == "s3":
         return f"the bucket {text}"
     if name == "postgres":
         return f"the PostgreSQL database {target}"
     return f"{CAPABILITY_NAMES.get(name, name).lower()} {target}".rstrip()
+
+
+def _web_access(target: str) -> str:
+    """Describe an entry of the HTTP allowlist.
+
+    >>> _web_access("private GET,POST http://localhost:81")
+    'web access to the private address http://localhost:81 for GET and POST requests'
+    """
+    try:
+        rule = EndpointRule.parse(target)
+    except MalformedInput:
+        return f"web access to {target}" if target else "the web"
+    if rule.is_web:
+        return "the public web"
+    place = ("the private address " if rule.is_private else "") + target.rpartition(" ")[2]
+    methods = " and ".join(filter(None, (", ".join(rule.methods[:-1]), rule.methods[-1])))
+    requests = "" if rule.methods == METHODS else f" for {methods} requests"
+    return f"web access to {place}{requests}{', with redirects' if rule.follows else ''}"
 
 
 def writer(name: str) -> str:

@@ -294,3 +294,15 @@ def test_cancellation_that_is_rolled_back_leaves_no_cleanup():
     assert not receiver.cleanups.due()
     deliver(*order.nodes)
     assert list(receiver.cleanups.due()) == [order.id]
+
+
+def test_views_tell_a_task_that_cleans_up_from_one_that_was_only_told_to_stop():
+    order = Order()
+    here, there = order.ann.tasks.views, order.bob.tasks.views
+    assert not there.is_stopping(there.get(order.id, "received"))
+    assert not there.is_cleaning_up(order.id)
+    order.cancel()
+    assert there.is_stopping(there.get(order.id, "received"))
+    assert there.is_cleaning_up(order.id)
+    assert here.is_stopping(here.get(order.id, "sent"))
+    assert not here.is_cleaning_up(order.id)

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from textwrap import indent
 from typing import Any, Final
@@ -16,6 +17,7 @@ from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.choices import split_identifier
 from akshi_mesh.features.approvals.long_prompts import PromptSummary
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, Decision
+from akshi_mesh.features.approvals.phrases import quoted
 from akshi_mesh.features.approvals.wording import (
     Wording,
     describe_briefly,
@@ -34,6 +36,7 @@ from sandbox.pacing.rate import settle
 WORD_CHARS_MAX: Final = 200  # length of a note to the agent
 ANSWERED_MAX: Final = 25  # older requests are only in the audit log
 RECORDS_MAX: Final = 200  # audit records read for the requesting task
+TITLED_MAX: Final = 50  # later rows name their task by its ID, since each title costs a query
 SOURCES_MAX: Final = 3  # untrusted sources listed by name
 IN_PLACE_BYTES_MAX: Final = 4_000  # the largest request that a chat displays in full
 CHAT: Final = re.compile(r"/chat/[!-~]+")  # the path of a conversation
@@ -60,8 +63,10 @@ def asked(info: ApprovalInfo, words: Wording, view: View) -> dict[str, Any]:
     risks = [_risk(field, info["capability"]) for field in info["fields"]]
     node = "self" if info["name"] == "self" else info["node"]
     is_plain = bool(info.get("objection")) and info["function"] == "mcp.call-tool"
+    summary = dict(words.parts[:1]).get("summary") if operations.is_decision(info) else None
     return {
         **info,
+        "quoted_summary": summary and quoted(summary),
         "path": f"/approvals/{node}/{info['id']}",
         "where": "" if node == "self" else info["name"],
         "heading": words.heading,
@@ -110,7 +115,10 @@ async def waiting(view: View) -> list[dict[str, Any]]:
 
 async def _open(view: View, infos: Iterable[ApprovalInfo]) -> list[dict[str, Any]]:
     found = await _rows(filter(_waits, infos), view)
-    for row in found:
+    for number, row in enumerate(found):
+        if number < TITLED_MAX and row["name"] == "self" and row["capability"] != "deploy":
+            with suppress(ControlError):  # the task is no longer stored
+                row["task_title"] = (await view.call(task_operations.get, row["task_id"]))["title"]
         # A list row has no space for the warning about untrusted input, so such requests must be
         # opened before they can be approved.
         if row["is_whole"]:

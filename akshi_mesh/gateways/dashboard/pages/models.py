@@ -8,6 +8,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.operations import RouteInfo
+from akshi_mesh.gateways.dashboard.fault_codes import without_codes
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 
 PROVIDERS: Final = {
@@ -84,7 +85,7 @@ async def add(view: View) -> Response:
     given["may_load"] = "no_test" not in view.form
     proposed = await view.call(operations.propose, provider, model=model, **given)
     route = dict(proposed.route)
-    if proposed.has_price or (key and "node" not in route):  # a key suggests a paid gateway
+    if proposed.has_price or "node" not in route:  # even a local server may be a paid gateway
         seen = f"{model} at {route['base_url']}"
         if view.typed("seen") != seen:
             usual = "" if proposed.has_price else "0.00USD"
@@ -138,7 +139,7 @@ def _answer(test: operations.RouteTest) -> str:
 async def check(view: View) -> Response:
     (test,) = await view.call(operations.check, view.path["name"])
     if not test.ok:
-        raise BadRequest(f"{test.name} failed the test: {test.why}")
+        raise BadRequest(f"{test.name} failed the test: {without_codes(test.why)}")
     return view.go("/models", flash=_answer(test))
 
 

@@ -20,11 +20,12 @@ from akshi_mesh.features.task.operations import TaskInfo, TaskSpan, TaskState, T
 from akshi_mesh.gateways.dashboard.host_calls import DOES, ShownCall, host_calls
 from akshi_mesh.gateways.dashboard.messages import diff_in, file_in, path_of, shown_parts
 from akshi_mesh.gateways.dashboard.refusals import offers_of_task
+from akshi_mesh.gateways.dashboard.task_status import describe_status
 from akshi_mesh.gateways.dashboard.tool_calls import fold_downloads
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
-from akshi_mesh.gateways.dashboard.wording import reason
 from akshi_mesh.presentation import human
 from sandbox.formats.plain_text import truncate
+from sync.tasks.messages import TITLE_CHARACTERS_MAX
 
 PAGE: Final = 50
 PAUSED_MAX: Final = 10  # on the home page; one bug can pause thousands
@@ -65,7 +66,7 @@ _KINDS: Final = {"normal": "fine", "warning": "warn", "error": "bad"}  # badge s
 
 def title_of(task: TaskInfo | TaskSpan) -> str:
     title = task.title if isinstance(task, TaskSpan) else task["title"]
-    return title or "without text"
+    return f"{title}…" if len(title) == TITLE_CHARACTERS_MAX else title or "without text"
 
 
 def took(ms: int) -> str:
@@ -97,6 +98,10 @@ def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, An
         kind = "you"
         label = "paused" if is_held else "waiting for you"
         icon = ""
+    elif task.get("is_stopping"):
+        kind = "warn"
+        label = "cleaning up" if task.get("is_cleaning_up") else "stopping"
+        icon = "clock"
     elif not task["final"] and task["why"]:
         kind = "warn"
         label = "waiting"
@@ -115,6 +120,8 @@ def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, An
         **task,
         "title": title_of(task),
         "is_held": is_held,
+        "is_title_cut": len(task["title"]) == TITLE_CHARACTERS_MAX,
+        "waits": describe_status(task) if label == "waiting" else "",
         "stage": "" if state is TaskState.COMPLETED else task.get("stage", ""),
         "kind": kind,
         "words": label,
@@ -221,7 +228,7 @@ async def resume_all(view: View) -> Response:
 
 
 async def task(view: View) -> Response:
-    info = await view.call(operations.get, view.path["id"])
+    info = await view.call(operations.get, view.path["id"], with_input=True)
     spans = await view.call(operations.spans, info["id"])
     lines = await records_of(view, spans)
     entries = await view.call(operations.timeline, info["id"])
@@ -238,7 +245,7 @@ async def task(view: View) -> Response:
         diff=await diff_in(view, info["id"], parts),
         chat=await _chat_of(view, info["id"]),
         why=info["why"],
-        reason=reason(info["why"]),
+        reason=describe_status(info, entries),
         question=asking.get(info["id"], ""),
         is_signed=any(line["event"] == "receipt" for line in lines),
         offers=await offers_of_task(view, info, lines),

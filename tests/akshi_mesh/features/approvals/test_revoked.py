@@ -97,7 +97,20 @@ def test_only_the_request_for_the_revoked_path_is_withdrawn(node):
 
 def test_removal_counts_the_tasks_that_will_fail(node):
     node.must("agents", "allow", "clerk", ECHO)
-    assert node.process.client.call(agents.references, "clerk") == []
     for _ in range(2):
         ask(node, SEND)
     assert "2 unfinished tasks, which will fail" in node.type("agents", "remove", "clerk").err
+    revoke(node, "deny")
+    wait_until(lambda: not node.process.client.call(agents.references, "clerk"), "end of the tasks")
+
+
+def test_task_behind_a_request_shows_its_whole_input_even_after_it_has_ended(node):
+    node.must("agents", "allow", "clerk", ECHO)
+    call = ["a2a.send", "self/echo", json.dumps([{"text": "x" * 160 + "the end"}])]
+    request = ask(node, call)
+    task_id = request["task_id"]
+    assert "the end" in node.must("task", "get", task_id).out
+    revoke(node, "deny")
+    result_of(node, request)
+    shown = node.process.client.call(tasks.get, task_id, with_input=True)
+    assert shown["input"] == json.dumps([call])

@@ -134,7 +134,7 @@ async def test_menu_shows_waiting_count_for_each_page() -> None:
 async def test_request_from_peer_task_names_peer() -> None:
     asks = [question("journal.append", "", "milk", originator=PEER["did"])]
     status = STATUS | {"agents": [AGENT], "peers": [PEER], "approvals_waiting": 1}
-    assert "For studio. " in await page(
+    assert "For studio, in the task" in await page(
         {node_operations.status: status, approvals_operations.list_: asks}
     )
 
@@ -142,7 +142,7 @@ async def test_request_from_peer_task_names_peer() -> None:
 async def test_request_from_api_client_names_client() -> None:
     asks = [question("journal.append", "", "milk", client="editor")]
     status = STATUS | {"agents": [AGENT], "approvals_waiting": 1}
-    assert "For editor. " in await page(
+    assert "For editor, in the task" in await page(
         {node_operations.status: status, approvals_operations.list_: asks}
     )
 

@@ -144,7 +144,7 @@ def test_allowing_a_refused_call_to_localhost_makes_it_work(page, node, mesh):
     assert outcome(node, "fetcher", call) == "not-allowed"
     visit(page, "/agents/fetcher")
     press(page, "Allow it")
-    expect(page.locator("#flash")).to_contain_text("private GET http://localhost")
+    expect(page.locator("#flash")).to_contain_text("the private address http://localhost")
     assert outcome(node, "fetcher", call) == "ok"
     page.get_by_label("Allow more").select_option("http_fetch")
     page.get_by_label("Scope:").fill(f"http://127.0.0.1:{mesh.ports[1]}")
@@ -202,8 +202,10 @@ def test_generated_permissions_and_rules_are_found_and_removed(page, node, mesh,
         visit(page, chance.choice(["/agents/drawn", "/agents/drawn/labels"]))
         confirm(page, "Remove", page.locator("li.item", has_text=rule))
         expect(page.locator("#flash")).to_contain_text("will ask for approval again")
-        assert outcome(node, "drawn", call) == "asks"
+        assert outcome(node, "drawn", call, on_request=always) == "asks"
 
+    rights = list(calls)
+    told = ""
     visit(page, "/agents/drawn")
     for right in chance.sample(list(calls), len(calls)):
         page.reload()
@@ -220,8 +222,16 @@ def test_generated_permissions_and_rules_are_found_and_removed(page, node, mesh,
         is_covered = any(f"{right}/".startswith(f"{other}/") for other in calls)
         assert (outcome(node, "drawn", call) in REFUSED) != is_covered, right
         assert not (is_covered and "may no longer" in message)
+        told += message
     caps = node.process.client.call(agents.caps, "drawn")
     assert (caps.capabilities, caps.always) == ({}, {})
+    assert told.count("DELETE http") == len(asked), "each deleted rule is named once"
+
+    node.must("agents", "allow", "drawn", *rights)
+    assert node.process.client.call(agents.caps, "drawn").always == {}
+    assert [outcome(node, "drawn", call) for call in asked] == ["asks"] * len(asked)
+    node.must("agents", "deny", "drawn", *{right.partition(":")[0] for right in rights})
+    node.must("agents", "deny", "drawn", *(right for right in rights if "journal:" in right))
 
 
 def test_budget_pages_show_refusals_and_spending_without_a_budget(page, node):

@@ -130,7 +130,8 @@ def test_key_placeholders_round_trip_any_text():
     ("price", "added"),
     [("0.00USD", {}), ("3", {"price_in": "3USD", "price_out": "3USD", "local": False})],
 )
-async def test_key_of_a_local_server_makes_the_form_ask_for_prices(price, added):
+@pytest.mark.parametrize("key", [KEY, ""])
+async def test_form_asks_for_the_prices_of_a_local_server(price, added, key):
     route = {"name": "m", "base_url": "http://127.0.0.1:4000/v1"}
     proposed = ProposedRoute(route, False, takes_key=True, has_price=False, is_taken=False)
     result = inference.AddedRoute(route, "runtime.toml", None, "", {})
@@ -138,7 +139,7 @@ async def test_key_of_a_local_server_makes_the_form_ask_for_prices(price, added)
     async with serving(api) as browser:
         await browser.log_in()
         form = {"csrf": await browser.csrf("/tasks"), "url": route["base_url"], "model": "fast"}
-        assert "price_in" in (await browser.ask("/models/new", form=form | {"key": KEY})).text
+        assert "price_in" in (await browser.ask("/models/new", form=form | {"key": key})).text
         assert calls(api, inference.add) == []
         form |= {"has_key": "1", "seen": f"fast at {route['base_url']}"}
         await browser.ask("/models/new", form=form | {"price_in": price, "price_out": price})
@@ -417,8 +418,8 @@ REFUSAL = "agent clerk has no capability database"
 @pytest.mark.parametrize(
     ("detail", "why", "shown"),
     [
-        (REFUSAL, f"capability-denied: {REFUSAL}", ["may not use database"]),
-        (REFUSAL, "out of ink", ["may not use database", "out of ink"]),
+        (REFUSAL, f"capability-denied: {REFUSAL}", ["may not use the agent&#39;s database"]),
+        (REFUSAL, "out of ink", ["may not use the agent&#39;s database", "out of ink"]),
         ("no such table", "not-allowed: no such table", ["no such table"]),
     ],
 )

@@ -132,3 +132,57 @@ def test_timeline_has_each_step_and_decision_once_and_a_subtask_in_doubt() -> No
         ("Ship?", "denied"),
         ("hello", "outcome unknown"),
     ]
+
+
+async def pages_of(timeline: Any = (), **fields: Any) -> tuple[str, str]:
+    """Return the page of a task with these fields, and the rows of the list."""
+    info = {**TASK_INFO, "why": "", "text": "", **fields}
+    api = hostile_node()
+    api.changed = {
+        **api.changed,
+        operations.get: info,
+        operations.list_: [info],
+        operations.timeline: list(timeline),
+        approvals.list_: [],
+    }
+    async with serving(api) as browser:
+        await browser.log_in()
+        page = (await browser.ask(f"/tasks/{TASK}")).text
+        return page, (await browser.ask("/tasks")).text.partition("<tbody")[2]
+
+
+@pytest.mark.parametrize(
+    ("fields", "label", "said"),
+    [
+        (
+            {"is_held": True, "why": "it is waiting for an operator: its agent met an error"},
+            "paused",
+            "It is paused until you resume it: its agent met an error",
+        ),
+        ({"is_stopping": True, "is_cleaning_up": True}, "cleaning up", "is cleaning up before"),
+        ({"is_stopping": True}, "stopping", "It was told to stop"),
+        ({"why": "it is parked, and waits for an event"}, "waiting", "It is waiting for an event"),
+    ],
+)
+async def test_unfinished_task_says_what_it_is_doing(fields: Any, label: str, said: str) -> None:
+    page, table = await pages_of(**fields)
+    assert f"{label}</span>" in page
+    assert f"{label}</span>" in table
+    assert said in page
+    assert not any(word in page + table for word in ("parked", "operator", "is working on it"))
+
+
+async def test_task_that_sleeps_between_tries_names_the_step_and_is_not_called_paused() -> None:
+    step = {"at_ms": 1_010, "kind": "step", "name": "book", "status": "failed", "detail": ""}
+    page, _ = await pages_of([step], why="it is parked, and waits for the end of a pause")
+    assert "the last try of its step “book” failed" in page
+    assert "pause" not in page
+
+
+async def test_page_has_the_whole_input_or_says_that_it_is_gone() -> None:
+    text = "a" * 150 + "<the end>"
+    page, _ = await pages_of(title=text[:120], input=text)
+    assert "a" * 150 + "&lt;the end&gt;" in page
+    assert "no longer stores the rest" not in page
+    assert "no longer stores the rest" in (await pages_of(title=text[:120]))[0]
+    assert "input-h" not in (await pages_of(title="short", input="short"))[0]
