@@ -23,9 +23,7 @@ _CLAUSES: Final = {
     "invalid": "the call was invalid: ",
     "unavailable": "",
 }
-_DENIED: Final = re.compile(
-    r'(?<![^\s"])(?:approval-denied: (?:approval_denied)?|approval_denied)'
-)
+_DENIED: Final = re.compile(r'(?<![^\s"])(?:approval-denied: (?:approval_denied)?|approval_denied)')
 
 
 def without_codes(why: str) -> str:

@@ -163,6 +163,15 @@ def test_audit_log_does_not_say_that_a_failed_request_was_sent(page, node):
     expect(page.locator("main")).not_to_contain_text("sent a request")
 
 
+def assert_asks_once_allowed_again(node, rights, asked):
+    """Grant `rights` anew, check that no earlier rule covers the calls `asked`, and revoke them."""
+    node.must("agents", "allow", "drawn", *rights)
+    assert node.process.client.call(agents.caps, "drawn").always == {}
+    assert [outcome(node, "drawn", call) for call in asked] == ["asks"] * len(asked)
+    node.must("agents", "deny", "drawn", *{right.partition(":")[0] for right in rights})
+    node.must("agents", "deny", "drawn", *(right for right in rights if "journal:" in right))
+
+
 @pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.job("extended")), 1, 2])
 def test_generated_permissions_and_rules_are_found_and_removed(page, node, mesh, seed):
     chance = random.Random(seed)
@@ -226,12 +235,7 @@ def test_generated_permissions_and_rules_are_found_and_removed(page, node, mesh,
     caps = node.process.client.call(agents.caps, "drawn")
     assert (caps.capabilities, caps.always) == ({}, {})
     assert told.count("DELETE http") == len(asked), "each deleted rule is named once"
-
-    node.must("agents", "allow", "drawn", *rights)
-    assert node.process.client.call(agents.caps, "drawn").always == {}
-    assert [outcome(node, "drawn", call) for call in asked] == ["asks"] * len(asked)
-    node.must("agents", "deny", "drawn", *{right.partition(":")[0] for right in rights})
-    node.must("agents", "deny", "drawn", *(right for right in rights if "journal:" in right))
+    assert_asks_once_allowed_again(node, rights, asked)
 
 
 def test_budget_pages_show_refusals_and_spending_without_a_budget(page, node):

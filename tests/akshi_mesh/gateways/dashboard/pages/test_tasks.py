@@ -9,6 +9,7 @@ from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskSpan
 from akshi_mesh.gateways.dashboard.host_calls import host_calls
 from akshi_mesh.gateways.dashboard.pages.tasks import FILTERS, LANES_MAX, Timeline, row
+from sync.tasks.messages import TITLE_CHARACTERS_MAX
 from tests.akshi_mesh.gateways.dashboard.pages.world import (
     MADE,
     RECORD,
@@ -181,8 +182,9 @@ async def test_task_that_sleeps_between_tries_names_the_step_and_is_not_called_p
 
 async def test_page_has_the_whole_input_or_says_that_it_is_gone() -> None:
     text = "a" * 150 + "<the end>"
-    page, _ = await pages_of(title=text[:120], input=text)
+    title = text[:TITLE_CHARACTERS_MAX]
+    page, _ = await pages_of(title=title, input=text)
     assert "a" * 150 + "&lt;the end&gt;" in page
     assert "no longer stores the rest" not in page
-    assert "no longer stores the rest" in (await pages_of(title=text[:120]))[0]
+    assert "no longer stores the rest" in (await pages_of(title=title))[0]
     assert "input-h" not in (await pages_of(title="short", input="short"))[0]
