@@ -473,7 +473,9 @@ def get(
 
     Example: akshi-node task get 9b1c02de
     """
-    task = session.call(operations.get, task_id, with_input=not session.as_json)
+    task = session.call(operations.get, task_id)
+    if len(task["title"]) == operations.TITLE_CHARS:
+        task = session.call(operations.get, task["id"], with_input=True)
     answers.save_options(save, if_exists)
     saved: list[str] = []
     answers.save_files(session, task, save, if_exists=if_exists, saved=saved)

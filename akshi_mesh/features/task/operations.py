@@ -21,6 +21,8 @@ _VERBS = {"execute": "run", "other": "use"}  # the other step kinds are already 
 
 Outcome = Literal["completed", "rejected", "failed", "unknown"]
 
+TITLE_CHARS = 120  # a longer text is cut to this length for its task's title
+
 
 class TaskQuestion(TypedDict):
     """A question from an agent that is waiting for a reply. `message` is the full A2A Message."""

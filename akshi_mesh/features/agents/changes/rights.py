@@ -97,7 +97,7 @@ def allow(
         warnings += database_warnings(name, rules_to_report(node, edit.check().agent(name)))
     for rule in edit.dropped_rules:
         why = f"deleted the standing rule {rule!r}, which was left from an earlier permission"
-        warnings += (GrantWarning(why, f"akshi-node agents caps {name}"),)
+        warnings += (GrantWarning(why, f"akshi-node agents show {name}"),)
     return RightsGiven(
         name, tuple(texts), daily, str(edit.path), pinned, warnings, documents, has_new_labels
     )

@@ -28,7 +28,6 @@ from sandbox.formats.plain_text import truncate
 
 PAGE: Final = 50
 PAUSED_MAX: Final = 10  # on the home page; one bug can pause thousands
-TITLE_CHARS: Final = 120  # where the node cuts a task's text for its title
 ERROR_CHARS: Final = 200
 LANES_MAX: Final = 12
 RECORDS_MAX: Final = 300
@@ -66,7 +65,7 @@ _KINDS: Final = {"normal": "fine", "warning": "warn", "error": "bad"}  # badge s
 
 def title_of(task: TaskInfo | TaskSpan) -> str:
     title = task.title if isinstance(task, TaskSpan) else task["title"]
-    return f"{title}…" if len(title) == TITLE_CHARS else title or "without text"
+    return f"{title}…" if len(title) == operations.TITLE_CHARS else title or "without text"
 
 
 def took(ms: int) -> str:
@@ -120,7 +119,7 @@ def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, An
         **task,
         "title": title_of(task),
         "is_held": is_held,
-        "is_title_cut": len(task["title"]) == TITLE_CHARS,
+        "is_title_cut": len(task["title"]) == operations.TITLE_CHARS,
         "waits": describe_status(task) if label == "waiting" else "",
         "stage": "" if state is TaskState.COMPLETED else task.get("stage", ""),
         "kind": kind,
