@@ -73,6 +73,24 @@ async def test_journal_has_one_row_of_permissions_whose_button_ends_the_sharing(
         assert "connect, nothing else" in words(page)
 
 
+async def test_pages_say_that_a_peer_has_ended_a_share_until_it_shares_again(tmp_path):
+    async with nodes(tmp_path, office="", shop="") as (office, shop), browsing(shop) as browser:
+        await shop.link(office)
+        await office.node.call(journals.append, JOURNAL, "first")
+        await wait_entries(shop, 1)
+        paths = ("/", "/peers", page_of(office), f"/journals/{JOURNAL}")
+        await office.node.call(journals.unshare, JOURNAL, "shop")
+        await until(lambda: info_of(shop, JOURNAL).get("ended_by"))
+        for path in paths:
+            text = words(await browser.ask(path))
+            assert f"{JOURNAL} no longer syncs with office, which has stopped sharing it" in text
+            assert not re.search("no known gaps|has not accepted", text)
+        await office.node.call(journals.share, JOURNAL, "shop")
+        await until(lambda: not info_of(shop, JOURNAL).get("ended_by"))
+        for path in paths:
+            assert "no longer syncs" not in words(await browser.ask(path))
+
+
 async def test_gap_names_a_removed_writer_and_the_command_that_keeps_it_out(tmp_path):
     configs = {"top": "", "depot": "", "laptop": ""}
     async with nodes(tmp_path, **configs) as (top, depot, laptop), browsing(top) as browser:
