@@ -508,6 +508,8 @@ class JournalEngine(JournalWriter):
 
     def _policy_changed(self) -> list[Effect]:
         self.trees.review()
+        for link in self._sharing.links.values():  # in a handover, the downstream speaks first
+            self.trees.note_terms(link.peer, link.their_terms)
         return self._tell_policy()
 
     def _tell_policy(self) -> list[Effect]:

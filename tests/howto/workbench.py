@@ -30,7 +30,8 @@ POLL_S = 0.05
 # These commands change nothing until they succeed, so they can be retried.
 LOOKING = re.compile(
     r"akshi-node (approvals list|task get|task watch|audit tail|journal read|peers|spend show"
-    r"|mcp list|schedule list|schedule aside|status|models add llama|records get|records save)"
+    r"|mcp list|schedule list|schedule aside|status|models add llama|records get|records save"
+    r"|journal list)"
 )
 _BEGIN = re.compile(r"mkdir (\w+) && cd \1")
 # Transient messages that a reader rarely sees: an agent is starting, or a link is not up yet.

@@ -36,6 +36,7 @@ from akshi_mesh.cli.transfers import (
 from akshi_mesh.commands.journal.batches import BatchSender, batches_of
 from akshi_mesh.commands.journal.erase_command import Author, erase
 from akshi_mesh.commands.journal.gap_commands import acknowledge, refetch
+from akshi_mesh.commands.journal.handover_command import hand_over
 from akshi_mesh.commands.journal.review_commands import (
     checked_author,
     confirm_upstream,
@@ -68,7 +69,7 @@ Limit = Annotated[int, Option("-n", "--limit", min=1, max=1_000, help="Maximum n
 def register(app: CommandGroup) -> None:
     app.headings = {
         "Entries": "append read save follow search list writers erase",
-        "Sharing": "share accept unshare wait-synced",
+        "Sharing": "share accept hand-over unshare wait-synced",
         "Maintenance": "verify refetch acknowledge proof remove",
     }
     command(app, "append")(append)
@@ -83,6 +84,7 @@ def register(app: CommandGroup) -> None:
     operation_command(app, operations.list_, _print_journals)
     derived_command(app, operations.share, _show_shared)
     command(app, "accept")(accept)
+    command(app, "hand-over")(hand_over)
     operation_command(app, operations.decline, lambda done: output.print_lines(done["note"]))
     operation_command(app, operations.unshare, lambda done: output.print_lines(done["note"]))
     command(app, "refetch")(refetch)
@@ -260,7 +262,7 @@ def _note_backlogs(action: str, backlogs: dict[str, int]) -> None:
 
 def accept(
     session: Session,
-    journal: Name,
+    journals: Annotated[list[str], Argument("JOURNAL")],
     *,
     peer: Annotated[
         str | None, Option("--from", metavar="PEER", help="The node that offers it, if several do.")
@@ -281,29 +283,32 @@ def accept(
     ] = False,
     yes: Annotated[bool, Option("--yes", help="Do not ask about its earlier erasures.")] = False,
 ) -> None:
-    """Accept a journal that a peer offers, and share it in return.
+    """Accept journals that a peer offers, and share them in return.
 
     If the peer invited this node, the journal then follows it. For a link between equals, answer
-    with `journal share` instead.
+    with `journal share` instead. If the peer hands the journal over, this node becomes its top.
 
     Repeat the command with --all-writers to add that to a journal that is already shared.
 
     Example: akshi-node journal accept diary --from bob
     """
-    review = session.call(operations.review_upstream, journal, peer=peer, all_writers=all_writers)
-    if review is not None:
-        confirm_upstream(session, review, yes=yes)
-    shared = session.call(
-        operations.accept,
-        journal,
-        peer=peer,
-        index=index,
-        all_writers=all_writers,
-        files=files,
-        old_rulings=review["rulings"] if review else 0,
-        keep_erased=keep_erased,
-    )
-    _show_shared(session, shared, {})
+    for journal in dict.fromkeys(journals):
+        review = session.call(
+            operations.review_upstream, journal, peer=peer, all_writers=all_writers
+        )
+        if review is not None:
+            confirm_upstream(session, review, yes=yes)
+        shared = session.call(
+            operations.accept,
+            journal,
+            peer=peer,
+            index=index,
+            all_writers=all_writers,
+            files=files,
+            old_rulings=review["rulings"] if review else 0,
+            keep_erased=keep_erased,
+        )
+        _show_shared(session, shared, {})
 
 
 def _show_shared(session: Session, shared: SharedJournal, given: Given) -> None:

@@ -7,9 +7,11 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from identity.keys import Did
 from identity.trust import Right
+from sync.journal.terms import Mark
 
 if TYPE_CHECKING:
     from sync.engine import SyncEngine
+    from sync.journal.engine import JournalEngine
 
 
 def choose_peer(
@@ -57,6 +59,18 @@ def give_right(trust: TrustedNodes, peer: bytes, right: Right) -> None:
     # trust entry.
     as_member = bool(trust.members.get(peer) or trust.store.get(peer))
     trust.add(str(Did(peer)), allow=[str(right)], as_member=as_member)
+
+
+def is_handed_over(trust: TrustedNodes, engine: JournalEngine, journal: str, peer: bytes) -> bool:
+    """Return whether a connected `peer` asks this node to become its upstream in `journal`.
+
+    A former downstream still sends that mark after `journal unshare`, and offers nothing by it.
+    """
+    link = engine.sharing.links.get(peer)
+    if link is None or Mark.UPSTREAM not in link.their_terms.marks_of(journal):
+        return False
+    was_below = engine.trees.view.inviter_of(journal, peer) == engine.erasures.me
+    return not (was_below or peer in trust.store.downstreams_of(journal))
 
 
 def still_relayed(trust: TrustedNodes, mesh: SyncEngine, journal: str, writer: bytes) -> str:

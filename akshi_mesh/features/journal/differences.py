@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, assert_never
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.shapes import PeerGap
 from akshi_mesh.context.trusted_nodes import TrustedNodes
+from akshi_mesh.features.journal.accepting import is_handed_over
 from akshi_mesh.features.journal.notes import SHOWN_MAX, open_forks
 from akshi_mesh.features.journal.tree_names import name_in_trees
 from akshi_mesh.presentation.human import plural
@@ -108,6 +109,8 @@ class DifferenceReports:
 
         def with_removals(advice: Advice) -> Advice:
             journal, node = advice.difference.author
+            if is_handed_over(self.trust, self.engine, journal, peer):  # one command ends them all
+                return Advice(advice.difference, Remedy.ACCEPT_ALL_WRITERS)
             if advice.difference.there.hidden and (signer := removers(journal).get(node)):
                 return Advice(advice.difference, Remedy.APPLY_ERASURES_OF_OTHERS, signer)
             return advice
@@ -227,6 +230,10 @@ class DifferenceReports:
     def _wording(self, group: DifferenceGroup) -> GapWording:
         peer = self.name_of(group.peer)
         what = self._subject(group)
+        if is_handed_over(self.trust, self.engine, group.journal, group.peer):
+            text = f"{peer} hands over {group.journal!r}, with all its writers"
+            hint = f"akshi-node journal accept {group.journal} --from {self._argument(group.peer)}"
+            return GapWording(text, hint, is_warning=True)
         match group.remedy:
             case Remedy.REFETCH | Remedy.HOLES:
                 text = f"this node lacks {what}, which {peer} has"

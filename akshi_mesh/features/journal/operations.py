@@ -4,7 +4,15 @@ This module is the public path of these operations. They are declared in `api/`,
 """
 
 from akshi_mesh.api.operation import Operations
-from akshi_mesh.features.journal.api import erasing, reading, refetching, removal, sharing, writing
+from akshi_mesh.features.journal.api import (
+    erasing,
+    handover,
+    reading,
+    refetching,
+    removal,
+    sharing,
+    writing,
+)
 from akshi_mesh.features.journal.api.entries import (
     PAGE_MAX,
     PATIENT_S,
@@ -38,6 +46,7 @@ from akshi_mesh.features.journal.api.erasing import (
     waiting_erasures,
     written_by,
 )
+from akshi_mesh.features.journal.api.handover import HandoverState, hand_over, handover_state
 from akshi_mesh.features.journal.api.reading import (
     CLIENT_PAGE_MAX,
     PATTERN_CHARS_MAX,
@@ -120,6 +129,7 @@ __all__ = [
     "FeedEntry",
     "FileInfo",
     "FileSource",
+    "HandoverState",
     "IdempotencyKey",
     "JournalOffer",
     "Note",
@@ -146,6 +156,8 @@ __all__ = [
     "erase_reviewed",
     "erasure",
     "follow",
+    "hand_over",
+    "handover_state",
     "latest",
     "list_",
     "newest",
@@ -176,6 +188,7 @@ __all__ = [
 
 operations = Operations("journal")
 operations.include(sharing.operations)
+operations.include(handover.operations)
 operations.include(erasing.operations)
 operations.include(removal.operations)
 operations.include(refetching.operations)

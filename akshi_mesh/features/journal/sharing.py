@@ -1,5 +1,6 @@
 """Share journals with nodes, own devices and keepers, and accept the offers of peers."""
 
+import shlex
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Literal
@@ -10,7 +11,12 @@ from akshi_mesh.config.model import Scope
 from akshi_mesh.context.link_limit import check_room
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal import declined
-from akshi_mesh.features.journal.accepting import choose_peer, give_right, still_relayed
+from akshi_mesh.features.journal.accepting import (
+    choose_peer,
+    give_right,
+    is_handed_over,
+    still_relayed,
+)
 from akshi_mesh.features.journal.operations import JournalOffer, SharedJournal
 from akshi_mesh.features.journal.read_only import ReadOnlyJournals
 from akshi_mesh.features.journal.rulings import waiting_rulings
@@ -97,12 +103,7 @@ class JournalSharing:
                 room for it, or `read_only` is set but another permission lets the node write.
         """
         trust = self.trust
-        check_name(journal)
-        peer = trust.find(who)
-        if trust.lookup(peer) is None:
-            raise Denied(f"not trusted: {who}", hint=f"akshi-node trust add {who}")
-        self._check_not_local(journal)
-        self._check_room(journal, [peer])
+        peer = self.check_sharing(journal, who)
         before = trust.store
         given = Right("reader" if read_only else "journal", journal)
         replaced = Right("journal" if read_only else "reader", journal)
@@ -119,7 +120,27 @@ class JournalSharing:
                 hint="akshi-node journal list",
             )
         declined.remove(self.database, peer, journal)
-        return replace(self._shared(journal, peer), read_only=read_only)
+        shared = replace(self._shared(journal, peer), read_only=read_only)
+        links = self.mesh.journals.trees.links(journal)
+        is_equal = peer not in trust.store.downstreams_of(journal)
+        if is_equal and links.downstreams and links.upstream is None and not read_only:
+            note = (
+                "an equal does not get the entries of the nodes below this one; to make it the top "
+                f"of the whole journal: akshi-node journal hand-over {journal} "
+                f"--to {shlex.quote(shared.peer)} --output undone.jsonl"
+            )
+            return replace(shared, note=note)
+        return shared
+
+    def check_sharing(self, journal: str, who: str) -> bytes:
+        """Return the key of `who`, or raise like `share`."""
+        check_name(journal)
+        peer = self.trust.find(who)
+        if self.trust.lookup(peer) is None:
+            raise Denied(f"not trusted: {who}", hint=f"akshi-node trust add {who}")
+        self._check_not_local(journal)
+        self._check_room(journal, [peer])
+        return peer
 
     def _shared(self, journal: str, peer: bytes) -> SharedJournal:
         announced = self.mesh.journals.peers.announced().get(peer)
@@ -241,6 +262,9 @@ class JournalSharing:
                 old_rulings=old_rulings,
                 keep_erased=keep_erased,
             )
+        # `--all-writers` for a shared journal must not grant more because the peer has set a mark.
+        if (is_offer or not all_writers) and is_handed_over(self.trust, engine, journal, peer):
+            return self._take_over(journal, peer)
         if is_offer:
             self.share(journal, str(Did(peer)), leads=False)
         if all_writers:
@@ -250,6 +274,22 @@ class JournalSharing:
                 self.mesh.after_commit(engine.update_terms())
         note = self._accept_terms(journal, peer, keep_erased=keep_erased)
         return replace(self._shared(journal, peer), all_writers=all_writers, note=note)
+
+    def _take_over(self, journal: str, peer: bytes) -> SharedJournal:
+        """Become the upstream of the journal's old top. See `handover.py`."""
+        name = self.trust.name_of(peer)
+        if upstream := self.trust.store.upstream_of(journal):
+            above = self.trust.name_of(upstream)
+            raise Denied(f"could not take {journal!r} over from {name}: it follows {above} here")
+        self.check_sharing(journal, str(Did(peer)))
+        for act in ("downstream", "eraser"):  # first, so that no ruling arrives as an equal's
+            give_right(self.trust, peer, Right(act, journal))
+        shared = self.share(journal, str(Did(peer)), leads=False)
+        note = (
+            f"this node is now the top of {journal!r}; {name} sends the entries of all writers, "
+            "its erasures and removals count here, and it can erase any record"
+        )
+        return replace(shared, note=note)
 
     def _accept_terms(self, journal: str, peer: bytes, *, keep_erased: bool) -> str:
         """Adopt the terms of `peer`, and return what the owner has thereby consented to."""
@@ -300,6 +340,8 @@ class JournalSharing:
 
     def _offerer(self, journal: str, who: str | None, *, all_writers: bool) -> bytes:
         def has_new_terms(peer: bytes) -> bool:
+            if is_handed_over(self.trust, self.mesh.journals, journal, peer):
+                return True
             accepted = self.mesh.journals.store.differences.accepted_read_only(journal)
             is_demoted = Mark.READ_ONLY in self.positions.marks(journal, peer)
             return self.positions.may_follow(journal, peer) or (is_demoted and peer not in accepted)

@@ -261,6 +261,12 @@ class UndoneInfo(TypedDict):
     applied: NotRequired[list[str]]
 
 
+class UndoneLine(UndoneInfo):
+    """Such a patch, with the ID of its record."""
+
+    id: str
+
+
 class HistoryPage(TypedDict):
     """A page of patches. Only a null `after` marks the last, which may also list `undone`."""
 
@@ -597,9 +603,9 @@ def _shown_history(
     """Redact `page`. If it is the last one, add the undone patches."""
     page["patches"] = records.journals.redaction_for(caller).data(page["patches"])
     if page["after"] is None:
-        undone = records.reader.undone(journal, record_id, with_values=caller.client is None)
-        if undone:
-            page["undone"] = records.journals.redaction_for(caller).data(undone)
+        lines = records.reader.undone(journal, record_id, with_values=caller.client is None)
+        if lines:
+            page["undone"] = records.journals.redaction_for(caller).data(lines)
     return page
 
 
@@ -647,6 +653,16 @@ async def histories(
 
     caller.check_journal(journal)
     return await histories_page(records, journal, after, read)
+
+
+@operations.reads(offline=True, timeout_s=PATIENT_S)
+async def undone(
+    records: RecordService, journal: str, *, after: str | None = None
+) -> list[UndoneLine]:
+    """Return the undone and erased patches after the `place` of one. An empty page is the last."""
+    from akshi_mesh.features.records.undone import undone_lines
+
+    return await records.journals.ask(lambda reader: undone_lines(reader, journal, after))
 
 
 @operations.streams(for_clients=True)

@@ -4,9 +4,9 @@ import json
 from typing import Final
 
 from akshi_mesh.features.journal.reader import JournalReader
-from akshi_mesh.features.records.operations import UndoneInfo
+from akshi_mesh.features.records.operations import UndoneInfo, UndoneLine
 from identity.keys import Did
-from sync.journal.entry import Entry, wall_of
+from sync.journal.entry import Entry, EntryPlace, wall_of
 from sync.journal.tables.bin import BinTable
 from sync.journal.tree.view import HistoryLine, TreeView
 from sync.records.patch import Patch
@@ -35,6 +35,15 @@ def undone_page(
     rest = [line for line in lines if _cursor(line) > after]
     page = [_describe(reader, line, with_values=False) for line in rest[:PAGE_LINES]]
     return page, _cursor(rest[PAGE_LINES - 1]) if len(rest) > PAGE_LINES else None
+
+
+def undone_lines(reader: JournalReader, journal: str, after: str | None) -> list[UndoneLine]:
+    """Return the next lines of all records, with their values. Only the owner may see those."""
+    place = EntryPlace.parse(after) if after else None
+    return [
+        UndoneLine(id=record_id, **_describe(reader, line, with_values=True))
+        for record_id, line in TreeView(reader.database).lines_after(journal, place, PAGE_LINES)
+    ]
 
 
 def _cursor(line: HistoryLine) -> str:

@@ -138,6 +138,17 @@ def undelivered_files(
     return database.rows(f"{sql} GROUP BY log", (journal, peer, peer, peer))
 
 
+def files_not_held_by(database: SqlConnection, journal: str, peer: bytes) -> tuple[int, int]:
+    """Count the files that `peer` lacks: those held here, and others not acknowledged as lost."""
+    sql = (
+        "SELECT count(sponsor), count(*) - count(sponsor) FROM journal_files f WHERE journal = ?"
+        f" AND {IS_SHOWN} AND NOT {HELD_BY}"
+        " AND (sponsor NOT NULL OR stored NOT IN acknowledged_files)"
+    )
+    ((here, elsewhere),) = database.rows(sql, (journal, peer))
+    return here, elsewhere
+
+
 def files_to_relay(database: SqlConnection, log: bytes, end: int) -> list[tuple[int, bytes]]:
     """Return, with each peer that fetches all files, the first entry whose held file it lacks."""
     sql = (

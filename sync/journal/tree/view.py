@@ -115,6 +115,20 @@ class TreeView:
         sql = "SELECT DISTINCT record FROM tree_history WHERE journal = ? AND record > ? ORDER BY 1"
         return [record for (record,) in self._rows(f"{sql} LIMIT ?", journal, after, limit)]
 
+    def lines_after(
+        self, journal: str, after: EntryPlace | None, limit: int
+    ) -> list[tuple[str, HistoryLine]]:
+        """Return the next lines of all records, each with its record's ID, in order of place."""
+        rows = self._rows(
+            "SELECT record, log, seq, author, time, decider, is_cut FROM tree_history"
+            " WHERE +journal = ? AND (log, seq) > (?, ?) ORDER BY log, seq LIMIT ?",
+            *(journal, *(after or (b"", 0)), limit),
+        )
+        return [
+            (record, HistoryLine(EntryPlace(log, seq), author, time, decider, bool(is_cut)))
+            for record, log, seq, author, time, decider, is_cut in rows
+        ]
+
     def history(self, journal: str, record_id: str, limit: int = LINES_MAX) -> list[HistoryLine]:
         """Return the latest `limit` lines of a record, oldest first."""
         rows = self._rows(

@@ -505,6 +505,7 @@ ELSEWHERE = {  # other tests run these as printed
     "journal acknowledge X": "tests/promises/test_journal_gaps.py",
     "journal refetch X": "tests/promises/test_journal_gaps.py",
     "journal refetch X --author X --from X": "tests/promises/test_journal_differences.py",
+    "journal hand-over X --to X --output undone.jsonl": "tests/promises/test_closure.py",
     "journal accept X": "tests/promises/test_shared_journals.py",
     "journal accept X --from X": "tests/promises/test_shared_journals.py",
     "journal accept X --from X --all-writers": "tests/releases/test_all_writers.py",

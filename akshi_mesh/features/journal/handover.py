@@ -1,0 +1,151 @@
+"""Hand journals over to another node, which becomes their top. Spec: docs/spec/trees.md §1.
+
+A handover makes an ordinary tree link, except that the lower node offers it. So the usual rules
+bring the entries of all writers, and let the new top adopt what was undone or erased. The old top
+also gets `eraser:NAME`, because its erasures of whole records would otherwise be refused.
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+import trio
+
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.features.journal.accepting import give_right
+from akshi_mesh.features.journal.api.handover import HandoverState
+from akshi_mesh.presentation.human import plural
+from akshi_mesh.process.machine_clock import now
+from identity.keys import Did
+from identity.trust import Right
+from sync.journal.differences import OTHERS
+from sync.journal.entry import check_name
+from sync.journal.link import TallyVerdict
+from sync.journal.messages import LevelAsked
+from sync.journal.tables.file_holders import files_not_held_by, peer_mode
+from sync.journal.terms import Mark
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.journal.sharing import JournalSharing
+
+ANSWER_S: Final = 2.0  # how long one call waits for the peers
+CHECK_S: Final = 0.1
+_FETCHES_ALL: Final = 1  # a bit of a peer's mode in docs/spec/files.md
+
+
+@dataclass(eq=False, repr=False)
+class JournalHandover:
+    """Serves the old top. `accepting.py` has the other side."""
+
+    sharing: JournalSharing
+
+    def __post_init__(self) -> None:
+        self._trust = self.sharing.trust
+        self._mesh = self.sharing.mesh
+        self._engine = self._mesh.journals
+
+    def offer(self, journals: Sequence[str], who: str) -> None:
+        """Check all `journals`, and only then offer any."""
+        peer = self._find(journals, who)
+        for journal in journals:
+            if journal not in self._engine.store.journals():
+                raise NotFound(f"journal {journal!r} not found", hint="akshi-node journal list")
+            upstream = self._trust.store.upstream_of(journal)
+            if upstream and upstream != peer:
+                raise Denied(f"could not hand over {journal!r}: it follows {self._name(upstream)}")
+            is_invited = peer in self._trust.store.downstreams_of(journal)
+            if is_invited or self._engine.trees.is_below(journal, peer):
+                raise Denied(f"could not hand over {journal!r}: {who} is below this node in it")
+            self.sharing.check_sharing(journal, who)
+        for journal in journals:
+            if self._trust.store.upstream_of(journal) != peer:
+                # First, or a quick `accept` would see an offer between equals.
+                give_right(self._trust, peer, Right("upstream", journal))
+            self.sharing.share(journal, str(Did(peer)), leads=False)
+
+    def _find(self, journals: Sequence[str], who: str) -> bytes:
+        if not journals:
+            raise BadRequest("expected the name of at least one journal")
+        for journal in journals:
+            check_name(journal)
+        return self._trust.find(who)
+
+    async def state(self, journals: Sequence[str], who: str) -> HandoverState:
+        peer = self._find(journals, who)
+        writers = {
+            node
+            for journal in journals
+            for node in self._engine.trees.links(journal).peers - {peer}
+            if self._engine.peers.may_write(node, journal)
+            and not self._engine.trees.is_removed(journal, node)
+        }
+        untaken = [journal for journal in journals if not self._is_taken(journal, peer)]
+        if peer not in self._engine.sharing.links:
+            missing = [f"{self._name(peer)} is not connected"]
+        elif untaken:
+            missing = [f"{self._name(peer)} has not accepted {', '.join(map(repr, untaken))}"]
+        else:
+            for node in (*writers, peer):
+                self._mesh.handle_journal_event(LevelAsked(node))
+            with self._mesh.transaction():
+                self._mesh.after_commit(self._engine.ask_tally(peer, now()))
+            end_s = trio.current_time() + ANSWER_S
+            while (missing := [*self._missing(journals, peer, writers)]) and (  # noqa: ASYNC110
+                trio.current_time() < end_s
+            ):
+                await trio.sleep(CHECK_S)
+        offline = sorted(map(self._name, writers.difference(self._engine.sharing.links)))
+        return HandoverState(is_taken=not untaken, missing=missing, offline=offline)
+
+    def _is_taken(self, journal: str, peer: bytes) -> bool:
+        link = self._engine.sharing.links.get(peer)
+        if link is None or self._engine.trees.links(journal).upstream != peer:
+            return False
+        return journal in link.sends_all and Mark.DOWNSTREAM in link.their_terms.marks_of(journal)
+
+    def _missing(self, journals: Sequence[str], peer: bytes, writers: set[bytes]) -> Iterator[str]:
+        """Yield each reason to doubt that `peer` has all that this node and its writers have."""
+        engine = self._engine
+        name = self._name(peer)
+        link = engine.sharing.links.get(peer)
+        if link is None or not all(self._is_taken(journal, peer) for journal in journals):
+            yield f"{name} is not connected, or no longer shares the journals"
+            return
+        for writer in sorted(writers & engine.sharing.links.keys()):
+            shared = engine.peers.shared_with(writer).intersection(journals)
+            if not all(engine.peers.is_level(writer, journal) for journal in shared):
+                yield f"this node is still syncing with {self._name(writer)}"
+        # Equal digests leave out refused authors and withheld entries, which the tally covers.
+        verdict = engine.tallies.verdict(peer)
+        is_compared = verdict is TallyVerdict.SAME or (
+            verdict is TallyVerdict.DIFFERENT and link.tally.is_explained
+        )
+        if entries := engine.peers.backlog(peer).entries:
+            yield f"{name} has not confirmed {plural(entries, 'entry')}"
+        elif not (is_compared and all(engine.peers.is_level(peer, name) for name in journals)):
+            yield f"{name} has not confirmed that it shows the same entries"
+        differing = {found.author.journal for found in engine.tallies.with_peer(peer)}
+        for journal in journals:
+            if not differing.isdisjoint([journal, OTHERS.journal]):
+                yield f"{name} shows different entries of {journal!r}"
+            if journal in link.their_terms.full:
+                yield f"{name} has no quota left for {journal!r}"
+            if journal in link.their_terms.trimmed:
+                yield f"{name} trims {journal!r}, because of `keep` in its runtime.toml"
+            if engine.trees.refused_by(journal):
+                yield f"{name} has refused an erasure or a removal in {journal!r}"
+            yield from self._missing_files(journal, peer)
+
+    def _missing_files(self, journal: str, peer: bytes) -> Iterator[str]:
+        database = self.sharing.database
+        here, elsewhere = files_not_held_by(database, journal, peer)
+        if here:
+            text = f"{self._name(peer)} lacks {plural(here, 'file')} of {journal!r}"
+            mode = peer_mode(database, peer, journal)
+            is_lazy = mode is not None and not mode & _FETCHES_ALL
+            yield f'{text}, and needs files = "all" in its runtime.toml' if is_lazy else text
+        if elsewhere:
+            yield f"both nodes lack {plural(elsewhere, 'file')} of {journal!r}"
+
+    def _name(self, node: bytes) -> str:
+        return self._trust.name_of(node)

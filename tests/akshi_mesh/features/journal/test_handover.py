@@ -1,0 +1,140 @@
+"""A handover says that the new top has everything only if it has, and needs both owners."""
+
+import pytest
+import trio
+
+from akshi_mesh.api.errors import Denied, NotFound
+from akshi_mesh.features.invite import journal_rights
+from akshi_mesh.features.journal import operations as journals
+from identity.trust import Right
+from sync.journal.view import JournalView
+from tests.akshi_mesh.features.files.linked_nodes import (
+    JOURNAL,
+    ON_DEMAND,
+    WAIT_S,
+    nodes,
+    photo,
+    until,
+)
+from tests.akshi_mesh.features.journal.sites import join, links, shows
+
+pytestmark = pytest.mark.slow("processes")
+PRIVATE = {"allow": [f"journal:{JOURNAL}"]}
+
+
+@pytest.fixture(autouse=True)
+def _patient_join(monkeypatch):
+    monkeypatch.setattr(journal_rights, "NAMES_WAIT_S", WAIT_S)
+
+
+async def districts(north, south, n1):
+    await join(n1, north, invite=PRIVATE)
+    await join(north, south, invite={"allow": []})
+    place = await n1.attach(photo(3 << 20))
+    await until(lambda: north.has(place))
+    return place
+
+
+async def hand_over(north, south):
+    await north.node.call(journals.hand_over, [JOURNAL], "south")
+    await until(lambda: south.node.mesh.journals.peers.offered(JOURNAL).get(north.key))
+
+
+async def missing(north):
+    state = await north.node.call(journals.handover_state, [JOURNAL], "south")
+    return "; ".join(state["missing"])
+
+
+async def until_missing(north, text):
+    with trio.fail_after(WAIT_S):
+        while not (text in (found := await missing(north)) and bool(text) == bool(found)):
+            await trio.sleep(0.05)
+
+
+async def test_handover_is_complete_only_with_the_last_byte_of_a_laptops_file(tmp_path):
+    async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
+        place = await districts(north, south, n1)
+        resume = north.stall(place)
+        await hand_over(north, south)
+        assert "has not accepted" in await missing(north)
+        await south.node.call(journals.accept, JOURNAL)
+        await shows(south, 1, JOURNAL)
+        await until_missing(north, "lacks 1 file")
+        assert not south.has(place)
+        resume.set()
+        await until_missing(north, "")
+        assert south.has(place)
+        assert links(south, JOURNAL).downstreams == {north.key}
+
+
+@pytest.mark.parametrize(
+    ("config", "why"),
+    [(ON_DEMAND, 'files = "all"'), (f'[[journals]]\nname = "{JOURNAL}"\nkeep = "30d"\n', "trims")],
+)
+async def test_handover_to_a_node_that_will_not_keep_all_is_incomplete(tmp_path, config, why):
+    async with nodes(tmp_path, north="", south=config, n1="") as (north, south, n1):
+        await districts(north, south, n1)
+        await hand_over(north, south)
+        await south.node.call(journals.accept, JOURNAL)
+        await until_missing(north, why)
+
+
+async def test_handover_is_incomplete_while_the_new_top_refuses_a_writer(tmp_path):
+    async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
+        await districts(north, south, n1)
+        south.node.trust.add(str(n1.node.did), allow=[f"reader:{JOURNAL}"])
+        await hand_over(north, south)
+        await south.node.call(journals.accept, JOURNAL)
+        await until_missing(north, "shows different entries")
+        assert JournalView(south.node.database).counts(JOURNAL)["entries"] == 0
+
+
+async def test_handover_ends_the_gaps_of_an_earlier_share_between_equals(tmp_path):
+    async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
+        place = await districts(north, south, n1)
+        await north.node.call(journals.append, JOURNAL, "own")
+        shared = await north.node.call(journals.share, JOURNAL, "south")
+        assert "hand-over" in shared.note
+        await until(lambda: south.node.journal.open_offers(north.key))
+        await south.node.call(journals.accept, JOURNAL)
+        await until(lambda: south.node.journal.gaps_with(north.key))
+        await hand_over(north, south)
+
+        def hints():
+            return [gap["hint"] for gap in south.node.journal.gaps_with(north.key)]
+
+        await until(lambda: hints() == [f"akshi-node journal accept {JOURNAL} --from north"])
+        await south.node.call(journals.accept, JOURNAL, peer="north", all_writers=True)
+        assert not links(south, JOURNAL).erasers  # that was no consent to a handover
+        await south.node.call(journals.accept, JOURNAL)
+        await until_missing(north, "")
+        assert south.has(place)
+        await until(lambda: not hints())
+
+
+async def test_only_the_top_hands_over_and_only_into_an_unused_name(tmp_path):
+    async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
+        await districts(north, south, n1)
+        await north.node.call(journals.append, "diary", "private")
+        for node, names, peer, error in (
+            (north, [JOURNAL, "typo"], "south", NotFound),
+            (north, ["diary", JOURNAL], "n1", Denied),
+        ):
+            with pytest.raises(error):
+                await node.node.call(journals.hand_over, names, peer)
+        assert north.node.trust.store.upstream_of(JOURNAL) is None
+        assert north.node.trust.store.upstream_of("diary") is None
+        n1.node.trust.add(str(south.node.did), name="south")
+        with pytest.raises(Denied, match="follows north"):
+            await n1.node.call(journals.hand_over, [JOURNAL], "south")
+
+        await north.node.call(journals.share, "diary", "south")
+        await until(lambda: south.node.journal.open_offers(north.key))
+        await south.node.call(journals.accept, "diary")
+        assert not south.node.trust.store.downstreams_of("diary")
+        await south.node.call(journals.append, JOURNAL, "south's own")
+        await hand_over(north, south)
+        with pytest.raises(Denied):
+            await south.node.call(journals.accept, JOURNAL)
+        assert Right("eraser", JOURNAL) not in south.node.trust.store.get(north.key).rights
+        assert not south.node.mesh.journals.peers.may_sync(north.key, JOURNAL)
