@@ -79,7 +79,9 @@ class GeneratedRecordsMixin[T]:
         )
 
     @overload
-    def count(self, *conditions: tuple[str, str, Any], by: None = None) -> int: ...
+    def count(
+        self, *conditions: tuple[str, str, Any], by: None = None, min_count: int = 1
+    ) -> int: ...
     @overload
     def count(
         self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...], min_count: int = 1

@@ -233,7 +233,9 @@ class AsyncRecords[T]:
                 return found
 
     @overload
-    async def count(self, *conditions: tuple[str, str, Any], by: None = None) -> int: ...
+    async def count(
+        self, *conditions: tuple[str, str, Any], by: None = None, min_count: int = 1
+    ) -> int: ...
     @overload
     async def count(
         self, *conditions: tuple[str, str, Any], by: str | tuple[str, ...], min_count: int = 1
