@@ -37,12 +37,15 @@ from identity.trust_entries import (
     PETNAME_LENGTH_MAX,
     TAGS_MAX,
     Fleet,
+    RemovalState,
     TagLine,
     Trusted,
+    UpstreamRemoval,
     check_tags,
     is_petname,
 )
 from identity.trust_json import (
+    INVITED_SINCE,
     JSON_LENGTH_MAX,
     VERSION_MAX,
     fleet_from_object,
@@ -50,6 +53,8 @@ from identity.trust_json import (
     read_device_journals,
     read_dids,
     read_document,
+    read_removals,
+    removal_to_object,
     trusted_from_object,
     trusted_to_object,
 )
@@ -94,6 +99,8 @@ class TrustStore:
     fleets: Mapping[bytes, Fleet] = field(default_factory=lambda: MappingProxyType({}))
     # True for a journal that is shared with all own devices, and False once the owner ended that.
     device_journals: Mapping[str, bool] = field(default_factory=lambda: MappingProxyType({}))
+    # The peers that a node above this one has removed from a journal's tree.
+    removals: Mapping[bytes, UpstreamRemoval] = field(default_factory=lambda: MappingProxyType({}))
     # Keys that were unknown here when they were revoked. A running node adds them from its
     # database, and they are never written to the trust file.
     revoked_strangers: frozenset[bytes] = field(default=frozenset(), compare=False, repr=False)
@@ -121,6 +128,20 @@ class TrustStore:
             return False  # the usual case, which needs no twin
         keys = (public_key, twin(public_key))
         return not (self.revoked.isdisjoint(keys) and self.revoked_strangers.isdisjoint(keys))
+
+    def is_suspended(self, public_key: bytes) -> bool:
+        removal = self.removals.get(public_key)
+        return removal is not None and removal.state is RemovalState.SUSPENDED
+
+    def with_removals(self, removals: Mapping[bytes, UpstreamRemoval]) -> TrustStore:
+        return replace(self, removals=MappingProxyType(dict(removals)))
+
+    def with_removal_decided(self, public_key: bytes) -> TrustStore:
+        """Return a copy in which no removal suspends this key, or waits for the owner."""
+        if public_key not in self.removals:
+            return self
+        decided = replace(self.removals[public_key], state=RemovalState.DECIDED)
+        return self.with_removals({**self.removals, public_key: decided})
 
     def labelled(self, tag: str) -> list[bytes]:
         """Return the keys of the entries with this tag, including expired entries."""
@@ -151,7 +172,7 @@ class TrustStore:
         trusted = self._trusted.get(public_key)
         if trusted is None or (trusted.until_ms is not None and trusted.until_ms <= now_ms):
             return None
-        return trusted
+        return None if self.is_suspended(public_key) else trusted
 
     def covers(self, public_key: bytes, act: str, target: str, now_ms: int) -> bool:
         """Return whether the node currently has permission to perform `act` on `target`."""
@@ -184,12 +205,13 @@ class TrustStore:
         tags: Iterable[str] = (),
         as_member: bool = False,
         approves: bool = False,
+        is_invited: bool = False,
     ) -> TrustStore:
         """Return a copy of the store that trusts the node `public_key`.
 
         The arguments are merged into any existing entry, and None leaves a field unchanged.
         `as_member` makes the trust last only while the node is a fleet member, unless the node is
-        already trusted without that condition.
+        already trusted without that condition. `is_invited` only applies to a new entry.
 
         Raises:
             MalformedKey: The key is weak or invalid.
@@ -198,7 +220,8 @@ class TrustStore:
             Malformed: The name or address is invalid, or there are too many capabilities.
         """
         self._check_new(public_key, self._trusted)
-        before = self._trusted.get(public_key, Trusted(public_key, as_member=True))
+        blank = Trusted(public_key, as_member=True, is_invited=is_invited)
+        before = self._trusted.get(public_key, blank)
         after = Trusted(
             public_key,
             before.petname if petname is None else petname,
@@ -212,6 +235,7 @@ class TrustStore:
             before.approves or approves,
             rate=before.rate,
             aliases=before.aliases - {petname},
+            is_invited=before.is_invited,
         )
         self._check_no_fleet(public_key, petname)
         holder = None if petname is None else self.by_petname(petname)
@@ -343,7 +367,8 @@ class TrustStore:
         """
         if public_key not in self._trusted:
             raise TrustRefused(f"not trusted: {Did(public_key)}", hint="akshi-node trust list")
-        return self._with({k: t for k, t in self._trusted.items() if k != public_key})
+        rest = {key: trusted for key, trusted in self._trusted.items() if key != public_key}
+        return self._with(rest).with_removal_decided(public_key)
 
     def revoke(self, public_key: bytes) -> TrustStore:
         """Return a copy of the store that permanently rejects `public_key`.
@@ -389,6 +414,11 @@ class TrustStore:
             document["fleets"] = fleets
         if self.device_journals:
             document["device_journals"] = dict(sorted(self.device_journals.items()))
+        if self.removals:
+            document["removals"] = {
+                str(Did(key)): removal_to_object(self.removals[key])
+                for key in sorted(self.removals)
+            }
         return json.dumps(document, indent=2) + "\n"
 
     @classmethod
@@ -403,7 +433,7 @@ class TrustStore:
         document = read_document(text)
         if type(document.get("version")) is int:
             check_format("security/trust.json", document["version"], newest=VERSION_MAX)
-        required = set(document) - {"fleets", "device_journals"}
+        required = set(document) - {"fleets", "device_journals", "removals"}
         if required != {"version", "trusted", "revoked", "accepted_forks"}:
             raise Malformed(
                 "trust",
@@ -419,7 +449,7 @@ class TrustStore:
             device_journals=MappingProxyType(
                 read_device_journals(document.get("device_journals", {}))
             ),
-        )
+        ).with_removals(read_removals(document.get("removals", {})))
         trusted: dict[bytes, Trusted] = {}
         petnames: set[str] = set()
         followed: set[str] = set()
@@ -435,7 +465,7 @@ class TrustStore:
                 store._check_new(entry.public_key, trusted)
             except (MalformedKey, TrustRefused) as failure:
                 raise Malformed("trust", str(failure)) from failure
-            trusted[entry.public_key] = entry
+            trusted[entry.public_key] = _migrated(entry, document["version"])
             petnames |= entry.names
             followed |= _followed(entry)
         return store._with(trusted)._with_fleets_of(document.get("fleets", []))
@@ -489,6 +519,12 @@ class TrustStore:
 
     def _with(self, trusted: dict[bytes, Trusted]) -> TrustStore:
         return replace(self, _trusted=MappingProxyType(trusted))
+
+
+def _migrated(entry: Trusted, version: int) -> Trusted:
+    """Assume that an older file's downstreams were invited, so that their removal suspends them."""
+    is_downstream = any(right.act == "downstream" for right in entry.rights)
+    return replace(entry, is_invited=True) if version < INVITED_SINCE and is_downstream else entry
 
 
 def _followed(entry: Trusted) -> frozenset[str]:

@@ -7,6 +7,7 @@ docs/spec/fleet.md.
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from enum import StrEnum
 from typing import Final
 
 from identity.errors import Malformed
@@ -39,6 +40,7 @@ class Trusted:
     approves: bool = False  # the owner's own device, which may answer approval requests
     rate: str | None = None  # how often it may call this node's models, such as "60/min"
     aliases: frozenset[str] = frozenset()  # former names of a renamed device, which still resolve
+    is_invited: bool = False  # the entry was created by this node's invitation
 
     def __post_init__(self) -> None:
         if not all(map(is_petname, self.aliases)):
@@ -75,6 +77,32 @@ class Trusted:
 
     def covers(self, act: str, target: str) -> bool:
         return any(right.covers(act, target) for right in self.rights)
+
+
+class RemovalState(StrEnum):
+    SUSPENDED = "suspended"
+    REPORTED = "reported"  # the key stays trusted, and the owner has yet to decide
+    DECIDED = "decided"
+
+
+@dataclass(frozen=True, slots=True)
+class UpstreamRemoval:
+    """A peer's removal from `journals` by a node above this one. Spec: docs/spec/trees.md §5.1.
+
+    Attributes:
+        after_ms: The time after which the peer's entries were undone, if the ruling has one.
+        ruling: The place of that ruling, as LOG:INDEX.
+    """
+
+    by: bytes
+    after_ms: int | None
+    ruling: str
+    journals: tuple[str, ...]
+    state: RemovalState
+
+    @property
+    def is_open(self) -> bool:
+        return self.state is not RemovalState.DECIDED
 
 
 def is_petname(text: str) -> bool:

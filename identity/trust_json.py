@@ -12,11 +12,20 @@ from identity import strict_json
 from identity.errors import Malformed
 from identity.keys import Did
 from identity.permissions import CapRight, DailySpend, Right, Scope
-from identity.trust_entries import Fleet, TagLine, Trusted, check_tags
+from identity.trust_entries import (
+    Fleet,
+    RemovalState,
+    TagLine,
+    Trusted,
+    UpstreamRemoval,
+    check_tags,
+)
 
 JSON_LENGTH_MAX: Final = 16 << 20  # about 50,000 peers; a larger file is rejected
 VERSION_MAX: Final = 11  # always written; each earlier format is a subset of it
 _JOURNAL_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,63}")  # docs/spec/journal.md §2
+_PLACE: Final = re.compile(r"[0-9a-f]{32}:(?:0|[1-9][0-9]{0,12})")
+INVITED_SINCE: Final = 11  # the first format that records which keys this node has invited
 
 
 def trusted_to_object(trusted: Trusted) -> dict[str, Any]:
@@ -33,6 +42,7 @@ def trusted_to_object(trusted: Trusted) -> dict[str, Any]:
         "approves": trusted.approves or None,
         "rate": trusted.rate,
         "aliases": sorted(trusted.aliases) or None,
+        "invited": trusted.is_invited or None,
     }
     return _present(fields)
 
@@ -45,6 +55,17 @@ def fleet_to_object(fleet: Fleet) -> dict[str, Any]:
         for line in fleet.lines
     ]
     return _present({"did": str(fleet.did), "name": fleet.name, "lines": lines})
+
+
+def removal_to_object(removal: UpstreamRemoval) -> dict[str, Any]:
+    fields = {
+        "by": str(Did(removal.by)),
+        "after_ms": removal.after_ms,
+        "ruling": removal.ruling,
+        "journals": removal.journals,
+        "state": removal.state,
+    }
+    return _present(fields)
 
 
 def _scope_fields(scope: Scope) -> dict[str, Any]:
@@ -72,8 +93,10 @@ _FIELD_TYPES: Final = {
     "approves": bool,
     "rate": str,
     "aliases": list,
+    "invited": bool,
 }
 _FLEET_TYPES: Final = {"did": str, "lines": list, "name": str}
+_REMOVAL_TYPES: Final = {"by": str, "state": str, "ruling": str, "journals": list, "after_ms": int}
 _LINE_TYPES: Final = {"tag": str, "rights": list, "caps": list, "spend": str}
 
 
@@ -96,6 +119,7 @@ def trusted_from_object(value: object) -> Trusted:
         entry.get("approves", False),
         rate=entry.get("rate"),
         aliases=frozenset(_text(name, "an alias") for name in entry.get("aliases", [])),
+        is_invited=entry.get("invited", False),
     )
 
 
@@ -106,6 +130,29 @@ def fleet_from_object(value: object) -> Fleet:
         lines = [TagLine(line["tag"], *_permissions(line)) for line in objects]
         lines.sort(key=lambda line: line.tag)
         return Fleet(Did.parse(entry["did"]).public_key, entry.get("name"), tuple(lines))
+
+
+def read_removals(value: object) -> dict[bytes, UpstreamRemoval]:
+    if type(value) is not dict:
+        raise Malformed("trust", "removals must be an object")
+    with _as_trust_error():
+        return {Did.parse(did).public_key: _removal(item) for did, item in value.items()}
+
+
+def _removal(value: object) -> UpstreamRemoval:
+    entry = _object(value, "a removal", _REMOVAL_TYPES)
+    if entry["state"] not in RemovalState:
+        raise Malformed("trust", f"the state of a removal must be one of {', '.join(RemovalState)}")
+    is_complete = "journals" in entry and _PLACE.fullmatch(entry.get("ruling", ""))
+    if not is_complete or entry.get("after_ms", 0) < 0:
+        raise Malformed("trust", "a removal needs journals, a ruling, and no time before 1970")
+    return UpstreamRemoval(
+        Did.parse(entry["by"]).public_key,
+        entry.get("after_ms"),
+        entry["ruling"],
+        tuple(_text(name, "a journal") for name in entry["journals"]),
+        RemovalState(entry["state"]),
+    )
 
 
 def _object(value: object, what: str, types: Mapping[str, type]) -> dict[str, Any]:

@@ -96,7 +96,7 @@ class PeerInfo(TypedDict):
             through. Without a link, it is `offline` if it may simply be off, `unreachable` if
             something else is wrong, or `idle` if no link is needed.
         cause: A code for `why`: `silent`, `refused`, `unanswered`, `address`, `disk`, `clock`,
-            `release` or `other`. Empty if there is no problem.
+            `release`, `suspended` or `other`. Empty if there is no problem.
         remedy: The likeliest of the fixes in `hint`.
         seen_ms: When the peer was last connected, or null if it never was.
         entries_behind: The entries of shared journals that the peer has not confirmed, as of

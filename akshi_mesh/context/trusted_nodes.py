@@ -170,6 +170,7 @@ class TrustedNodes(Protocol):
         tags: Sequence[str] = (),
         as_member: bool = False,
         approves: bool = False,
+        is_invited: bool = False,
     ) -> object:
         """Trust the node `did` with the given permissions, adding to any that it already has.
 

@@ -25,7 +25,16 @@ REGISTRAR_PREFIX: Final = b"akshi registrar1"
 type Messages = Sequence[tuple[int, bytes]]  # (type, body) pairs
 # The code for a peer's problem, or "" for none. The API reports it as `PeerInfo.cause`.
 LinkCause = Literal[
-    "", "silent", "refused", "unanswered", "address", "disk", "clock", "release", "other"
+    "",
+    "silent",
+    "refused",
+    "unanswered",
+    "address",
+    "disk",
+    "clock",
+    "release",
+    "suspended",
+    "other",
 ]
 
 

@@ -2,6 +2,8 @@
 
 import pytest
 
+from akshi_mesh.features.journal.suspensions import Suspensions
+from akshi_mesh.features.trust.peer_policy import PeerPolicy
 from sync.journal.tree import hiding
 from sync.journal.tree.facts import StoredFacts
 from sync.journal.tree.removal import RemovalPlanner
@@ -61,3 +63,21 @@ def test_world_notices_a_cut_by_date(monkeypatch) -> None:
 def test_world_notices_that_nothing_is_kept_in_the_bin(monkeypatch) -> None:
     monkeypatch.setattr(hiding, "is_destroyed_at_once", lambda *_: True)
     assert_noticed(Plot.TOP, "has lost the honest entry")
+
+
+@pytest.mark.slow("sim")
+def test_world_notices_an_inviter_that_suspends_nobody(monkeypatch) -> None:
+    monkeypatch.setattr(Suspensions, "_suspends", lambda *_: False)
+    assert_noticed(Plot.LAPTOP_FROM_TOP, "a key that it must suspend")
+
+
+@pytest.mark.slow("sim")
+def test_world_notices_a_suspension_that_outlives_a_stolen_top(monkeypatch) -> None:
+    monkeypatch.setattr(Suspensions, "_is_lost", lambda *_: True)
+    assert_noticed(Plot.TOP, "still suspends|differ")
+
+
+@pytest.mark.slow("sim")
+def test_world_notices_a_private_name_that_reaches_the_top(monkeypatch) -> None:
+    monkeypatch.setattr(PeerPolicy, "may_sync", lambda *_: True)
+    assert_noticed(Plot.CLEANUP, "the name patients")

@@ -87,6 +87,18 @@ def _report(session: Session, done: WriterRemoval) -> None:
     lines += [f"{name}: has the ruling" for name in done.informed]
     lines += [f"{name}: is offline or busy, and gets it later" for name in done.waiting]
     session.answer(done, text=lines)
+    if any(undone.is_request for undone in done.journals):
+        output.note(
+            "edits in journals that this node does not share are not undone; when its inviter has "
+            "the ruling, that node suspends the key and asks its owner about them"
+        )
+    if done.outdated:
+        output.note(
+            f"{', '.join(done.outdated)}: release 0.12 suspends no key and asks nobody, so the key "
+            "keeps its other journals and tasks there until that node is upgraded"
+        )
+    if done.informed or done.waiting:
+        output.note("this node cannot see beyond its direct peers, or which releases run there")
     if done.equals:
         output.note(f"{_listed(list(done.equals))}: an equal waits for its owner's consent")
         for undone in done.journals:

@@ -40,6 +40,12 @@ def _show_added(session: Session, trusted: operations.TrustedInfo, given: Given)
     session.answer(trusted, text=_sentence(trusted, given["tags"] or ()))
     if trusted.name == "self":
         return
+    if given["reinstate"]:
+        output.note("it stays removed from the journals of the node that removed it")
+        return
+    if trusted.state == "suspended":
+        output.note(f"it stays suspended, because {trusted.removed_by} has removed it")
+        output.hint("akshi-node status")
     if "@" in given["did"]:
         output.note(
             "this node is now trusted individually: the entry stays even if its fleet revokes it"
@@ -203,6 +209,8 @@ def _uses(trusted: TrustedInfo) -> str:
 
 
 def _state(trusted: TrustedInfo) -> str:
+    if trusted.removed_by:
+        return f"{trusted.state}, removed by {trusted.removed_by}"
     if trusted.until_ms is None or trusted.state != "trusted":
         return trusted.state
     return f"until {human.when(trusted.until_ms)}"

@@ -248,6 +248,7 @@ class InviteService:
                 caps=stored.capabilities,
                 spend=stored.spend,
                 approves=stored.approves,
+                is_invited=not self.trust.is_trusted(peer),
             )
         except IdentityError as refusal:
             log.warning("invitation.refused", did=did, why=str(refusal))

@@ -29,6 +29,7 @@ from sync.journal.check import kept_membership
 from sync.journal.entry import EntryPlace
 from sync.journal.store import JournalStore
 from sync.journal.tree.view import TreeView
+from sync.support import is_before
 
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.service import JournalService
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 TIME_EXAMPLES: Final = "2027-01-04T20:30 or 3h"
+SUSPENDS_SINCE: Final = "0.13"
 
 
 @dataclass(eq=False, repr=False)
@@ -70,6 +72,7 @@ class WriterRemover:
         else:
             with suppress(BadRequest, TrustRefused):  # it may only have had grants
                 self._trust.remove(report.did)
+        self._trust.replace(self._trust.store.with_removal_decided(node))  # a member has no entry
         log.info("journal.writer_removed", did=report.did, journals=" ".join(rulings))
         with trio.move_on_after(CONFIRM_S):
             while self._is_sending(rulings, node):  # noqa: ASYNC110 - progress has no event
@@ -92,6 +95,14 @@ class WriterRemover:
         after: int | EntryPlace = after_ms or 0
         if entry is not None:
             after = await self.journals.ask(partial(_find_entry, names, node, entry))
+        # With the time that `status` prints, leave the journals alone in which that removal is in
+        # force. A new cut would drop what the request keeps, and outlive a stolen requester.
+        done = {
+            found.journal
+            for found in self._trees.from_above()
+            if found.node == node and after_ms is not None and found.after_ms == after_ms
+        }
+        names = [journal for journal in names if journal not in done] or names
         removals = []
         for journal in names:
             with suppress(NotBelow):
@@ -169,6 +180,10 @@ class WriterRemover:
         holders = self._holders(rulings, node)
         return any(not holders.get(peer, True) for peer in self._engine.sharing.links)
 
+    def _cannot_suspend(self, peer: bytes) -> bool:
+        release = self._mesh.support.release_of(peer)
+        return release is not None and is_before(release, SUSPENDS_SINCE)
+
     def _with_peers(
         self, report: WriterRemoval, rulings: dict[str, EntryPlace], node: bytes
     ) -> WriterRemoval:
@@ -188,6 +203,7 @@ class WriterRemover:
             informed=names(informed),
             waiting=names(set(holders) - informed),
             equals=names(equals),
+            outdated=names(set(filter(self._cannot_suspend, holders))),
         )
 
 

@@ -40,7 +40,7 @@ from akshi_mesh.features.journal.shares import shares_by_journal
 from akshi_mesh.features.journal.sharing import JournalSharing
 from akshi_mesh.features.journal.tables import TABLES
 from akshi_mesh.features.journal.unshared import UnsharedJournals
-from akshi_mesh.features.journal.unshown import RefusedAuthors, stopped_notices
+from akshi_mesh.features.journal.unshown import RefusedAuthors, removal_notices, stopped_notices
 from akshi_mesh.process.machine_clock import now
 from identity.files import load_trust
 from identity.keys import Did
@@ -69,6 +69,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.removal import WriterRemover
     from akshi_mesh.features.journal.retention import JournalTrimmer
     from akshi_mesh.features.journal.reviews import ErasureReviews
+    from akshi_mesh.features.journal.suspensions import Suspensions
     from akshi_mesh.features.journal.writes import JournalWrites, NewEntry, Written
     from sync.engine import SyncEngine
 
@@ -118,6 +119,7 @@ class JournalService:
     unshared: UnsharedJournals | None = None  # None if the node is stopped
     sharing: JournalSharing = field(init=False)  # only set on a running node
     positions: TreePositions = field(init=False)  # only set on a running node
+    suspensions: Suspensions = field(init=False)  # only set on a running node
     device_name: Callable[[bytes], str | None] = field(init=False)  # only set on a running node
     eraser: JournalEraser = field(init=False)  # only set on a running node
     decisions: DifferenceDecisions = field(init=False)  # only set on a running node
@@ -585,5 +587,8 @@ def build_offline(node: StoppedNode) -> JournalService:
         clock=now,
         name_of=lambda key: "self" if key == node.me else trusted().name_of(key),
         trusted=trusted,
-        read_notices=partial(stopped_notices, database, lambda: node.trust, name_of=node.name_of),
+        read_notices=lambda journal: [
+            *removal_notices(database, trusted(), journal),
+            *stopped_notices(database, lambda: node.trust, journal, node.name_of),
+        ],
     )

@@ -13,6 +13,7 @@ from akshi_mesh.features.journal.cut_off import cut_off_notices
 from akshi_mesh.features.journal.notes import MORE_AUTHORS, SHOWN_MAX, STATUS, author_subject
 from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.presentation.human import plural
+from identity.trust import TrustStore
 from sync.journal.differences import Difference, Holding
 from sync.journal.tables.differences import DifferenceTable, has_difference_tables
 from sync.journal.tables.lookups import size_of_logs
@@ -79,6 +80,24 @@ def stopped_notices(
     if table.peers_marking(journal, CUT_OFF_MARKS):  # or else the trust file need not be read
         notices[:0] = cut_off_notices(table, journal, trust().store.upstream_of(journal), name_of)
     return notices
+
+
+def removal_notices(database: Database, store: TrustStore, journal: str) -> list[Note]:
+    """Name the writers of `journal` that a node above has removed from other journals."""
+    writers = [
+        key
+        for key, removal in sorted(store.removals.items())
+        if removal.is_open
+        and journal not in removal.journals
+        and size_of_logs(database, journal, key)
+    ]
+    if not writers:
+        return []
+    names = ", ".join(map(store.name_of, writers[:SHOWN_MAX]))
+    if rest := writers[SHOWN_MAX:]:
+        names += f" and {len(rest)} more"
+    text = f"{journal!r} may show a thief's edits: a node above this one has removed {names}"
+    return [{"text": text, "hint": STATUS, "subject": "removed-writers"}]
 
 
 def _partial_notice(journal: str) -> Note:

@@ -15,7 +15,7 @@ from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.features.journal.settings import write_settings
 from akshi_mesh.features.journal.sharing import JournalSharing
 from akshi_mesh.features.journal.unshared import UnsharedJournals
-from akshi_mesh.features.journal.unshown import running_notices
+from akshi_mesh.features.journal.unshown import removal_notices, running_notices
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import now, settled_ms
@@ -87,6 +87,7 @@ def build(node: NodeContext, policy: KeeperPolicy) -> JournalService:
     service.build_delivery = partial(_build_delivery, node, policy)
     _build_followers(node, service)
     _build_sharing(node, service, keepers)
+    _build_suspensions(node, service)
     node.warnings.append(lambda: quota_warnings(node.database, service.quota_mb, node.name_of))
     node.runs += search.run, trimmer.run, purger.run
     node.follow(use)
@@ -136,7 +137,10 @@ def _build_delivery(node: NodeContext, policy: KeeperPolicy) -> JournalDelivery:
 def _build_followers(node: NodeContext, service: JournalService) -> None:
     from akshi_mesh.features.journal.following import JournalFollowers  # loads the transport
 
-    service.read_notices = partial(running_notices, node.mesh.journals, name_of=node.name_of)
+    service.read_notices = lambda journal: [
+        *removal_notices(node.database, node.trust.store, journal),
+        *running_notices(node.mesh.journals, journal, node.name_of),
+    ]
     service.followers = JournalFollowers(
         service.reader,
         service.fetch_from_keepers,
@@ -179,6 +183,22 @@ def _build_sharing(node: NodeContext, service: JournalService, keepers: Keepers)
     node.trust.listen(lambda _before, _after: shares.changed.notify())
     node.runs.append(shares.run)
     _build_unshared(node, service, keepers.policy)
+
+
+def _build_suspensions(node: NodeContext, service: JournalService) -> None:
+    from akshi_mesh.features.journal.suspensions import Suspensions
+
+    def start() -> None:
+        suspensions.update()  # before any peer connects
+
+    suspensions = service.suspensions = Suspensions(
+        node.mesh.journals, node.trust, lambda who, text: node.notify.announce_problem(who, text)
+    )
+    node.mesh.journals.trees.on_cuts_changed.fill(suspensions.changed.notify)
+    node.trust.listen(lambda _before, _after: suspensions.changed.notify())
+    node.starts.append(start)
+    node.runs.append(suspensions.run)
+    node.warnings.append(suspensions.warnings)
 
 
 def _build_unshared(node: NodeContext, service: JournalService, policy: KeeperPolicy) -> None:

@@ -236,6 +236,9 @@ class Peers:
     def _why_down(self, key: bytes, link: LinkInfo | None) -> tuple[LinkCause, str, str]:
         """Return why a link is down or unhealthy, as (code, reason, hint). All may be empty."""
         is_up = link is not None and link.state == "up"
+        if self._trust.store.is_suspended(key):
+            why = "it is suspended, because a node above this one has removed it"
+            return "suspended", why, "akshi-node status"
         is_on_file = self._trust.store.is_on_file(key)
         if not is_up and not (self._trust.is_trusted if is_on_file else self._trust.may_dial)(key):
             return "other", "the trust has expired", ""

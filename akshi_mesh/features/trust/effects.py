@@ -114,7 +114,10 @@ class TrustEffects:
         for key in were.keys() - are.keys():
             self._lose(key)
         for key, trusted in are.items():
-            if were.get(key) != trusted:
+            if after.is_suspended(key):
+                if not before.is_suspended(key):
+                    self._lose(key)
+            elif were.get(key) != trusted or before.is_suspended(key):
                 self._expired.discard(key)
                 self.keep(key, trusted.address)
             old = were.get(key)
@@ -150,7 +153,7 @@ class TrustEffects:
 
     def keep(self, key: bytes, address: str | None) -> None:
         """Stay connected to the trusted node `key`, dialing it at `address` if one is given."""
-        if key != self.me:
+        if key != self.me and not self.trust.store.is_suspended(key):
             known = Address.parse(address) if address else None
             self.addresses.suggest(key, known, source="trust")
             self.links.keep(key)

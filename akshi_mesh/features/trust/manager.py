@@ -134,7 +134,9 @@ class TrustManager(TrustFile):
         return entry
 
     def _member(self, key: bytes) -> KnownMember | None:
-        return self.members.get(key) if self._store.fleets else None
+        if not self._store.fleets or self._store.is_suspended(key):
+            return None
+        return self.members.get(key)
 
     def _tag_rules(self, key: bytes) -> tuple[TagLine, ...]:
         member = self._member(key)
@@ -157,7 +159,7 @@ class TrustManager(TrustFile):
             return True
         if not store.fleets or public_key in store.fleets or store.is_revoked(public_key):
             return False
-        return not self.members.is_revoked(public_key)
+        return not (store.is_suspended(public_key) or self.members.is_revoked(public_key))
 
     def may_renew(self, public_key: bytes) -> bool:
         """Return whether a node's fleet membership has expired but was not revoked."""

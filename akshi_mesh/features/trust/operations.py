@@ -4,12 +4,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Literal
 
+from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.options import ALLOW, CAPS, INHERIT, Option, budget_option
 from akshi_mesh.api.shapes import Done
 
 if TYPE_CHECKING:
     from akshi_mesh.features.trust.service import TrustService
+
+TrustState = Literal["trusted", "expired", "suspended", "revoked"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +25,7 @@ class TrustedInfo:
         tags: the tags of the node or member, or the one tag that a fleet entry applies to.
         approves: whether the node may answer approval requests for the owner.
         rate: how often the node may call local models, such as `60/min`.
+        removed_by: the node above that has removed it from a tree, until the owner has decided.
     """
 
     did: str
@@ -31,11 +35,12 @@ class TrustedInfo:
     caps: tuple[str, ...]
     spend: str | None
     until_ms: int | None
-    state: Literal["trusted", "expired", "revoked"]
+    state: TrustState
     tags: tuple[str, ...] = ()
     kind: Literal["node", "fleet", "member"] = "node"
     approves: bool = False
     rate: str | None = None
+    removed_by: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +92,7 @@ async def add(
         Option(metavar="RATE", help="Limit its calls to your models: 60/min, or none."),
     ] = None,
     inherit: Annotated[bool, INHERIT] = False,
+    reinstate: Annotated[bool, "Keep trusting a node that an upstream has removed."] = False,
 ) -> TrustedInfo:
     """Trust a node, or give a trusted node more permissions.
 
@@ -100,6 +106,10 @@ async def add(
 
     Example: akshi-node trust add bob --allow a2a:reader --cap filesystem:notes
     """
+    if reinstate:
+        if any((name, address, allow, until_ms, caps, spend, tags, approves, rate)):
+            raise BadRequest("--reinstate cannot be combined with other options")
+        return trust.reinstate(did)
     if not inherit:
         trust.refuse_inherited_rules(name, did)
     return trust.add(

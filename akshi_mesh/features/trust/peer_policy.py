@@ -139,6 +139,8 @@ class PeerPolicy:
         entry = self._trust.store.get(node)  # a reader must not become a writer on expiry
         return (
             self._is_revoked(node)
+            # Where the key is removed, its cut decides, and what that keeps must still arrive.
+            or (self._trust.store.is_suspended(node) and not self._is_removed(journal, node))
             or (entry is not None and Right("reader", journal) in entry.rights)
             or self._has_permission(node, "reader", journal)
         )
@@ -148,6 +150,8 @@ class PeerPolicy:
         if node == self._me:
             return True
         if self._is_revoked(node) or node in self._trust.former_devices():
+            return False
+        if self._trust.store.is_suspended(node):
             return False
         if is_member or self._trust.lookup(node) is not None:
             return True

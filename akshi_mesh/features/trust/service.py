@@ -12,7 +12,7 @@ from akshi_mesh.config.model import Config
 from akshi_mesh.context.link_limit import check_room
 from akshi_mesh.features.trust import former_peers, members, self_tags
 from akshi_mesh.features.trust.manager import Grants, TrustManager
-from akshi_mesh.features.trust.operations import NamedRule, TrustedInfo
+from akshi_mesh.features.trust.operations import NamedRule, TrustedInfo, TrustState
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage import lifetimes
 from akshi_mesh.storage.audit_log import AuditLog, as_store_error
@@ -111,6 +111,7 @@ class TrustService(TrustManager):
         approves: bool = False,
         rate: str | None = None,
         checks_room: bool = False,
+        is_invited: bool = False,
     ) -> TrustedInfo:
         """Trust `did`, or extend its permissions. A trusted node's name is also accepted.
 
@@ -126,10 +127,8 @@ class TrustService(TrustManager):
             return self._set_self_tags(self.self_tags.union(tags))
         public_key = self._key_of(did, may_be_fleet=bool(tags))
         if public_key == self._me:
-            raise BadRequest(
-                "cannot add a trust entry for this DID: this is the node itself, which "
-                "always trusts itself"
-            )
+            why = "this is the node itself, which always trusts itself"
+            raise BadRequest(f"cannot add a trust entry for this DID: {why}")
         scope = read_scope(caps, spend, self.store)
         if checks_room:
             self._check_room(public_key, tags, allow, who=did)
@@ -156,6 +155,7 @@ class TrustService(TrustManager):
             tags=check_tags(tags),
             as_member=as_member,
             approves=approves,
+            is_invited=is_invited,
         )
         if until_ms == NO_EXPIRY:
             store = store.without_expiry(public_key)
@@ -363,6 +363,15 @@ class TrustService(TrustManager):
         self.replace(self.store.remove(key))
         return "its link is closed and its tasks are cancelled"
 
+    def reinstate(self, who: str) -> TrustedInfo:
+        """Keep trusting a node that an upstream has removed. Raises NotFound for any other."""
+        key = self.find(who)
+        if key not in self.store.removals:
+            why = f"could not reinstate {self.name_of(key)}: no node above this one has removed it"
+            raise NotFound(why, hint="akshi-node trust list")
+        self.replace(self.store.with_removal_decided(key))
+        return self.show(who)
+
     def take_revocation(self, revocation: bytes) -> bytes:
         """Verify a key revocation, permanently distrust its author, and return that key."""
         author = open_revocation(revocation, network=self._network())
@@ -421,16 +430,19 @@ class TrustService(TrustManager):
             if public_key not in self.store.revoked:
                 raise NotFound(f"not trusted: {did}", hint=f"akshi-node trust add {did}")
             return TrustedInfo(did, None, None, (), (), None, None, "revoked")
+        state: TrustState = "trusted" if self.has_entry(public_key) else "expired"
+        removal = self.store.removals.get(public_key)
         return TrustedInfo(
             did,
             trusted.petname,
             trusted.address,
             *_texts(trusted),
             trusted.until_ms,
-            "trusted" if self.has_entry(public_key) else "expired",
+            "suspended" if self.store.is_suspended(public_key) else state,
             tuple(sorted(trusted.tags)),
             approves=trusted.approves,
             rate=trusted.rate,
+            removed_by=self.name_of(removal.by) if removal and removal.is_open else None,
         )
 
 
@@ -479,6 +491,11 @@ def trust_changes(before: TrustStore, after: TrustStore) -> Iterator[Change]:
     for key in sorted(are):
         if were.get(key) != are[key]:
             yield "changed" if key in were else "added", str(Did(key)), _facts(are[key])
+    for key in sorted(are):
+        if after.is_suspended(key) and not before.is_suspended(key):
+            yield "suspended", str(Did(key)), (("by", str(Did(after.removals[key].by))),)
+        elif before.is_suspended(key) and not after.is_suspended(key):
+            yield "reinstated", str(Did(key)), ()
     for key in sorted(after.accepted_forks - before.accepted_forks):
         yield "fork-accepted", str(Did(key)), ()
     for journal, is_shared in sorted(

@@ -14,6 +14,8 @@ _TRUST: Final = {
     "changed": "You changed the permissions of {node}",
     "removed": "You no longer trust {node}",
     "revoked": "The key of {node} was revoked",
+    "suspended": "A removal from above suspended {node}",
+    "reinstated": "The suspension of {node} ended",
     "forked": "Conflicting histories of a journal were signed by {node}",
     "fork-accepted": "You accepted a journal fork by {node}",
     "refetch-permitted": "You let a peer send journal entries by {node}",

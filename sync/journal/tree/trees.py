@@ -22,6 +22,7 @@ from sync.journal.terms import LinkTerms, Mark
 from sync.journal.tree.adoption import STEP_MAX, Adoption, load_standing, words_for
 from sync.journal.tree.cuts import CutsInForce
 from sync.journal.tree.facts import StoredFacts
+from sync.journal.tree.from_above import RemovalFromAbove, removals_from_above
 from sync.journal.tree.hiding import Hiding
 from sync.journal.tree.links import Role, TreeLinks
 from sync.journal.tree.nodes import OF_NODE, TreeNodes
@@ -59,6 +60,7 @@ class JournalTrees:
         is_policy_stale: The answers of `policy` have changed. The engine resets this.
         on_branch_erased: Called when an erasure under `destroyer:NAME` hides an entry, with the
             journal, the signer, and whether it was within the daily limit.
+        on_cuts_changed: Is called inside the transaction that adopts a cut or a request.
     """
 
     def __init__(self, store: JournalStore, policy: Policy, me: bytes, now: Moment) -> None:
@@ -79,6 +81,7 @@ class JournalTrees:
         self.expires_at = math.inf
         self.is_policy_stale = False
         self.on_branch_erased: Hook[[str, bytes, bool], None] = Hook(lambda *_event: None)
+        self.on_cuts_changed: Hook[[], None] = Hook(lambda: None)
         self._db.after_rollback.append(self._forget)
 
     def attach(self, erasures: JournalErasures, sign: Sign) -> None:
@@ -201,6 +204,7 @@ class JournalTrees:
         self._hiding.note_standing(journal, before, standing)
         self.is_policy_stale |= before.by_node.keys() != standing.by_node.keys()
         self._review(journal, standing)
+        self.on_cuts_changed()
 
     # --- events -----------------------------------------------------------------------------------
 
@@ -489,6 +493,13 @@ class JournalTrees:
 
     def is_removed(self, journal: str, node: bytes) -> bool:
         return node in self.state(journal).standing.by_node
+
+    def from_above(self) -> list[RemovalFromAbove]:
+        """Return the removals in force that a node above this one has decided, in any journal."""
+        states = map(self.state, self._active())
+        return [
+            found for state in states for found in removals_from_above(self._db, state, self._me)
+        ]
 
     def is_below(self, journal: str, node: bytes) -> bool:
         nodes = self._nodes(journal)

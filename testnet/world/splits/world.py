@@ -156,7 +156,8 @@ class SplitWorld(World):
 
     def save_trust(self, site: Site, store: TrustStore) -> None:
         self.trust_files[site] = store
-        site.trusted = {peer.me: None for peer in self.layout.neighbors(site) if store.get(peer.me)}
+        keys = (peer.me for peer in self.layout.neighbors(site))
+        site.trusted = {key: None for key in keys if store.get(key) and not store.is_suspended(key)}
         if store.revoked:
             self.split_oracle.learned(site, self.process_of(site).sender)
 

@@ -107,7 +107,7 @@ class TreeOracle:
         for promise in self._promises:
             if promise.place in shown or promise.holder not in group:
                 continue
-            if _still_holds(promise) and not (
+            if still_holds(promise) and not (
                 is_cleaned and self.record_at(promise.place) == CLEANED
             ):
                 return f"{first.name} has lost the honest entry {self._describe(promise.place)}"
@@ -116,7 +116,7 @@ class TreeOracle:
             verdict = above and world.process_of(site).mesh.journals.tallies.verdict(above.me)
             if above in group and verdict is not TallyVerdict.SAME:
                 return f"{site.name} does not say that it shows the same as its upstream"
-        return ""
+        return world.private.problem_in(group)
 
     def _describe(self, place: EntryPlace) -> str:
         return f"{place} of {self._written[place].site.name}"
@@ -126,7 +126,7 @@ def _shown(site: Site) -> set[EntryPlace]:
     return {place for journal in SHARED for place in stored.by_place(site, journal)}
 
 
-def _still_holds(promise: EntryPromise) -> bool:
+def still_holds(promise: EntryPromise) -> bool:
     """Return False if a restore, or a power cut before the fsync, has taken the entry."""
     sql = "SELECT 1 FROM journal_logs WHERE key = ? AND size > ?"
     holder = promise.holder

@@ -110,8 +110,9 @@ class TreeStory:
 
         def remove(engine: JournalEngine) -> list[Effect]:
             now = process.now()
+            names = [*SHARED, *self._world.private.shared_by(process.site, liar)]
             plans = [
-                engine.trees.plan_removal(name, liar.me, after_ms, now.wall_ms) for name in SHARED
+                engine.trees.plan_removal(name, liar.me, after_ms, now.wall_ms) for name in names
             ]
             return [effect for plan in plans for effect in engine.remove_writer(plan, now)[1]]
 

@@ -10,7 +10,9 @@ from testnet.world.site import Site
 from testnet.world.splits.layout import SHARED
 from testnet.world.splits.node import TrustingProcess
 from testnet.world.splits.world import QUIET_S, SETTLE_S, SplitWorld
+from testnet.world.trees.node import TreeProcess
 from testnet.world.trees.oracle import TreeOracle
+from testnet.world.trees.private import PrivateJournals
 from testnet.world.trees.story import Plot, TreeStory
 from testnet.world.world import RunReport
 
@@ -48,6 +50,7 @@ class TreeWorld(SplitWorld):
             self.layout.links += [(north, south), (south, laptops[0])]  # these are equals
             self.counts["cycles"] = 2
         self.tree_oracle = TreeOracle(self)
+        self.private = PrivateJournals(self)
         for site in self.sites:
             self.save_trust(site, self._trust_of(site))
 
@@ -59,9 +62,14 @@ class TreeWorld(SplitWorld):
                 acts.append("upstream")
             elif self.inviters.get(other) is site:
                 acts += ["downstream", "eraser"] if other is self.story.cleaner else ["downstream"]
-            rights = [Right(act, name) for act in acts for name in SHARED]
-            store = store.add(other.me, petname=other.name, rights=rights)
+            names = [*SHARED, *self.private.shared_by(site, other)]
+            rights = [Right(act, name) for act in acts for name in names]
+            is_invited = self.inviters.get(other) is site
+            store = store.add(other.me, petname=other.name, rights=rights, is_invited=is_invited)
         return store
+
+    def new_process(self, site: Site, epoch: bytes) -> TreeProcess:
+        return TreeProcess(self, site, epoch)
 
     def run(self) -> RunReport:
         """Raise PromiseBroken if a rule of `TreeOracle` is violated."""
@@ -70,6 +78,7 @@ class TreeWorld(SplitWorld):
                 self.agenda.at(self.dice.uniform(0.0, 1.0), partial(self.boot, site))
         self.faults.schedule_faults()
         self.story.schedule()
+        self.private.schedule()
         self._until(self.plan.faults_s)
         self.faults.end()
         for wire in list(self.network.wires):  # a real link cannot have lost only its hello

@@ -497,6 +497,8 @@ ELSEWHERE = {  # other tests run these as printed
     "journal read JOURNAL --author X --by-arrival": (
         "tests/akshi_mesh/features/journal/test_reviews.py"
     ),
+    "trust remove X --undo-after X": "tests/promises/test_suspension.py",
+    "trust add X --reinstate": "tests/promises/test_suspension.py",
     "trust remove X --undo-after ID": "tests/akshi_mesh/features/journal/test_reviews.py",
     "journal read X --author X --by-arrival": "tests/akshi_mesh/features/journal/test_reviews.py",
     "journal erase X --refused --output X-refused.tar.gz": (

@@ -39,6 +39,7 @@ class WriterRemoval:
         informed: the direct peers that have stored the ruling.
         waiting: the direct peers that get it when they next sync.
         equals: the peers whose owners have to adopt it, with `journal erase --from`.
+        outdated: the direct peers whose release suspends no key. Those further away are unknown.
         signer: the DID of this node.
         device_name: its name in the owner's device group, if it is still in that.
         member_name: its name in a fleet, if it is still a member, with the rights of its tags.
@@ -54,6 +55,7 @@ class WriterRemoval:
     equals: tuple[str, ...] = ()
     device_name: str | None = None
     member_name: str | None = None
+    outdated: tuple[str, ...] = ()
 
 
 operations = Operations("journal")

@@ -18,6 +18,7 @@ from akshi_mesh.transport.handshake import Card, Response
 from identity.errors import IdentityError, Malformed, TrustRefused
 from identity.keys import Did
 from identity.trust import Capability
+from identity.trust_entries import RemovalState, UpstreamRemoval
 from sandbox.rules.permissions import Use, refusal
 from sync.errors import StoreFull
 from sync.tasks.events import RightsChanged
@@ -65,6 +66,16 @@ def test_permissions_granted_as_member_end_with_membership(node):
     assert [node.trust.is_trusted(key) for key in (revoked, ended, paired)] == [0, 0, 1]
     assert node.book.take(ended, node.acme.chain(ended, later_ms=8 * DAY_MS)) is None
     assert rights(node, ended) == ["journal:notes"]
+
+
+def test_suspended_key_does_not_return_as_a_member(node):
+    key = node.member("ci")
+    node.trust.add(str(Did(key)))
+    removal = UpstreamRemoval(ME.public_key, 0, "ab" * 16 + ":0", (), RemovalState.SUSPENDED)
+    node.trust.replace(node.trust.store.with_removals({key: removal}))
+    node.restart()
+    assert (node.trust.lookup(key), node.trust.scope(key)) == (None, None)
+    assert not node.trust.may_dial(key)
 
 
 def test_member_cannot_remove_own_fleet_without_tag_option(node):

@@ -1,0 +1,55 @@
+"""Find the removals that a node above this one has decided. Spec: docs/spec/trees.md §5.1."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from sync.journal.entry import EntryPlace
+from sync.journal.tree.nodes import TreeNodes
+from sync.journal.tree.policy import TreeState
+from sync.journal.tree.rulings import NodeCut, parse_ruling
+from sync.sql import SqlConnection
+
+
+class RemovalFromAbove(NamedTuple):
+    """A cut or request of `signer` that is in force, by itself or through an answer.
+
+    Attributes:
+        time: The signer's timestamp.
+        after_ms: The time of a request. A cut has none.
+        was_neighbor: `node` has had a tree link with this node in `journal`.
+    """
+
+    time: int
+    journal: str
+    node: bytes
+    signer: bytes
+    place: EntryPlace
+    after_ms: int | None
+    was_neighbor: bool
+
+
+def removals_from_above(
+    database: SqlConnection, state: TreeState, me: bytes
+) -> Iterator[RemovalFromAbove]:
+    nodes = TreeNodes(database, state.journal, me)
+    above = {state.links.upstream, *nodes.inviters(me)}
+    for node, cuts in state.standing.by_node.items():
+        for adopted in cuts:
+            signer = state.standing.deciders[adopted.place]
+            # A former upstream keeps its label, and its rulings count until they are cut.
+            if signer == me or not (signer in above or nodes.row(signer).label):
+                continue
+            place = adopted.place
+            if signer != adopted.signer and adopted.cut.cause:
+                place = adopted.cut.cause  # the request that this cut answers
+            sql = "SELECT time, text FROM tree_rulings WHERE log = ? AND seq = ?"
+            ((time, text),) = database.rows(sql, place)
+            ruling = parse_ruling("", text)
+            after_ms = ruling.after_ms if isinstance(ruling, NodeCut) else None
+            was_neighbor = nodes.row(node).was_neighbor
+            yield RemovalFromAbove(time, state.journal, node, signer, place, after_ms, was_neighbor)
+
+
+def is_adopted(database: SqlConnection, place: EntryPlace) -> bool:
+    sql = "SELECT 1 FROM tree_rulings WHERE log = ? AND seq = ? AND adopted NOT NULL"
+    return bool(database.value(sql, place))
