@@ -8,8 +8,9 @@ from typing import Final
 from sync.errors import JournalError, NotBelow
 from sync.journal.entry import Entry, EntryPlace, time_at, wall_of
 from sync.journal.tables.rows import Log
+from sync.journal.tree.cuts import AdoptedCut
 from sync.journal.tree.facts import StoredFacts
-from sync.journal.tree.rulings import NodeCut
+from sync.journal.tree.rulings import NodeCut, parse_ruling
 
 TOGETHER_MS: Final = 600_000  # one catch-up can take this long to deliver all logs of a node
 _STORED: Final = (  # the entries of the log with the row ID ?1 and the ID ?2, hidden or not
@@ -135,10 +136,25 @@ class RemovalPlanner:
             if inviter not in own or node in own or node in self.facts.state.links.peers:
                 continue
             cut = own[inviter]
-            if cut.covers(named_at) and first_ms > wall_of(cut.time):
+            if cut.covers(named_at) and self._is_late(node, first_ms, cut):
                 is_secondary = cut.cut.cause in standing.deciders
                 cuts.append(NodeCut(node, {}, cut.cut.cause if is_secondary else cut.place))
         return cuts
+
+    def _is_late(self, node: bytes, first_ms: int, cut: AdoptedCut) -> bool:
+        """Return whether `node` is a new author that was not fully known when `cut` was signed.
+
+        A restored node answers a request while it is still catching up, so by then it may have had
+        the name of such an author, but not yet its logs.
+        """
+        if first_ms > wall_of(cut.time):
+            return True
+        sql = "SELECT text FROM tree_rulings WHERE log = ? AND seq = ?"
+        text = cut.cut.cause and self._db.value(sql, cut.cut.cause)
+        request = parse_ruling("", text) if text else None
+        if not isinstance(request, NodeCut) or request.after_ms is None:
+            return False
+        return first_ms > request.after_ms and not self._sizes(node, _Boundary(request.after_ms))
 
     def _after_entry(self, place: EntryPlace) -> _Boundary:
         log = self._store.log(place.log)
