@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from testnet.world.trees.world import TreeWorld
 
 WRITES_A_NODE: Final = 3
+OWNER_S: Final = 20.0  # between two looks at `status`
 SUSPEND_S: Final = 0.01  # a node suspends a key right after the commit that adopts its removal
 
 
@@ -57,6 +58,28 @@ class PrivateJournals:
             process.mesh.after_commit(engine.flush(now))
         written = stored.by_place(site, journal).keys() - before
         self._promises += (EntryPromise(place, site, site.restores) for place in sorted(written))
+
+    def answer_notification(self) -> None:
+        """Let the inviter's owner run the command that `status` prints, once it does."""
+        world = self._world
+        liar = world.story.liar
+        if world.story.plot is not Plot.LAPTOP_FROM_TOP or liar is None:
+            return
+
+        def remove(process: TrustingProcess) -> None:
+            removal = process.manager.store.removals.get(liar.me)
+            if removal is None or removal.after_ms is None:
+                self.answer_notification()
+                return
+            engine = process.mesh.journals
+            now = process.now()
+            journal = self.journal_of[liar]
+            plan = engine.trees.plan_removal(journal, liar.me, removal.after_ms, now.wall_ms)
+            with process.mesh.transaction(fsync=True):
+                process.mesh.after_commit(engine.remove_writer(plan, now)[1])
+            process.manager.replace(process.manager.store.remove(liar.me))
+
+        world.command(OWNER_S, world.inviters[liar], remove)
 
     def check_message(self, process: TrustingProcess, receiver: Site, body: bytes) -> None:
         """Raise PromiseBroken if `process` must not send this."""

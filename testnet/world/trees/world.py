@@ -85,6 +85,7 @@ class TreeWorld(SplitWorld):
             self.network.drop(wire)
         self._until(self.agenda.now_s + 2 * QUIET_S)
         self.story.repeat_lost_commands()
+        self.private.answer_notification()
         self._settle()
         self.counts[self.story.plot.name.lower()] = 1
         self.counts["forged"] = len(self.tree_oracle.forged)
