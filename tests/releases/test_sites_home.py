@@ -59,7 +59,14 @@ def posts_to(upgraded, path):
 
 @pytest.mark.parametrize("node", sites_home.HOMES)
 def test_sites_keep_their_records_and_positions(upgraded, node):
-    assert has_all_of(upgraded.found[node], upgraded.recorded[node])
+    recorded = upgraded.recorded[node]
+    # The upgrade suspends the thief, whose removal the depot had adopted.
+    trust = [
+        entry | {"state": "suspended"} if entry["name"] == "thief" else entry
+        for entry in recorded["trust"]
+    ]
+    assert (trust != recorded["trust"]) == (node == "depot")
+    assert has_all_of(upgraded.found[node], recorded | {"trust": trust})
     assert "stream:stock" in str(upgraded.found[node]["trust"])  # upstream or downstream
     for check in ("journal_verify", "fsck"):
         assert getattr(upgraded, node).post(check)["ok"]
