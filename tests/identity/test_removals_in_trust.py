@@ -32,6 +32,11 @@ def test_more_permissions_neither_lift_a_suspension_nor_change_who_was_invited()
     assert not TrustStore().add(TOP).add(TOP, is_invited=True).get(TOP).is_invited
 
 
+def test_removal_waits_for_the_owner_until_it_is_decided():
+    assert REMOVAL.is_open
+    assert not SUSPENDED.with_removal_decided(LAPTOP).removals[LAPTOP].is_open
+
+
 def test_key_that_is_removed_and_added_again_inherits_no_suspension():
     assert SUSPENDED.remove(LAPTOP).add(LAPTOP).lookup(LAPTOP, 0)
 
