@@ -47,8 +47,9 @@ class TaskQuery:
             total = await queries.count(query, redaction, by=by, paging=paging, overlay=overlay)
         self.reads.note_journal(self.context.task.id, call.journal)
         self.reads.warn(self.context, notes_to_show(total))
-        keys = ("count", "sum", "groups", "after", "has_changed")
-        answer = {key: value for key, value in total.items() if key in keys}
+        answer = {key: value for key, value in total.items() if key in ("count", "sum", "groups")}
+        # Replay reads a long answer again and compares it, so a single page has no further keys.
+        answer |= {key: total[key] for key in ("after", "has_changed") if total.get(key)}
         return answer | {"matches": total["count"]}
 
     async def _find(self, query: Query, overlay: Json, options: Json) -> Json:

@@ -211,6 +211,14 @@ def test_list_leaves_out_ignored_conditions_and_replay_compares_everything_else(
     assert request("record-get", ignored=[]).hash != request("record-get").hash
 
 
+@pytest.mark.parametrize("verb", ["record-count", "record-sum"])
+def test_replay_of_a_total_disregards_only_the_size_of_its_pages(verb):
+    first = request(verb, by=["a"]).hash
+    assert request(verb, by=["a"], limit=10_000).hash == first
+    assert request(verb, by=["a"], limit=10_000, after="x").hash != first
+    assert request(verb, by=["a"], min_count=2).hash != first
+
+
 def test_list_without_disregarded_options_is_compared_byte_for_byte():
     url = f"{records.ORIGIN.decode()}record-list"
     argument = json_cbor.dumps({"url": url, "method": "POST", "body": '{"journal":"é"}'})
