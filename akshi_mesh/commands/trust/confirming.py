@@ -187,7 +187,11 @@ def _secrets(session: Session) -> Iterator[HeldAccess]:
 
 
 def _payments(session: Session) -> Iterator[HeldAccess]:
-    if not session.call(spend_operations.show).halted:
+    from akshi_mesh.features.inference.checks import has_paid_model
+
+    config = session.last_config()
+    can_pay = any(agent.spend for agent in config.agents) or has_paid_model(config)
+    if can_pay and not session.call(spend_operations.show).halted:
         yield HeldAccess("payments", "enabled", partial(session.call, spend_operations.kill))
 
 

@@ -22,6 +22,15 @@ def local_routes(config: Config) -> list[str]:
     return [name for name, url in urls.items() if is_loopback(url)]
 
 
+def has_paid_model(config: Config) -> bool:
+    """Return whether a prompt may cost money. A peer sets the prices of its own models."""
+    from akshi_mesh.features.inference.config import RouterConfig
+
+    section = config.section(RouterConfig)
+    has_paid_route = any(route.price or route.node for route in section.routes)
+    return has_paid_route or bool(section.follow or section.budgets)
+
+
 def findings(config: Config) -> list[Finding]:
     from akshi_mesh.api.findings import failed
     from akshi_mesh.features.inference.config import SET_PRICES, RouterConfig

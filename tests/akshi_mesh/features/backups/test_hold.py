@@ -215,6 +215,14 @@ def test_each_listed_name_withdraws_its_access_on_a_stopped_node(office, run):
     assert held_names(office) == []
 
 
+def test_node_without_a_budget_or_a_paid_model_lists_no_payments(directory, run):
+    node = world.node(directory, "laptop", ECHO)
+    node.must("trust", "add", BOB, "--name", "bob")
+    assert run(node.home, "backup", str(directory / "backup")) == 0
+    restore(run, node)
+    assert held_names(node) == ["peer:bob"]
+
+
 def test_flag_confirms_everything_and_an_unreadable_marker_holds_everything(office, run):
     def is_suspended():
         return office.must("client", "list", "--json").objects[0]["is_suspended"]
