@@ -13,7 +13,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.journal.accepting import give_right
-from akshi_mesh.features.journal.api.handover import HandoverState
+from akshi_mesh.features.journal.operations import HandoverState
 from akshi_mesh.presentation.human import plural
 from akshi_mesh.process.machine_clock import now
 from identity.keys import Did

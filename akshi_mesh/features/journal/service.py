@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.erasing import JournalEraser
     from akshi_mesh.features.journal.following import JournalFollowers
     from akshi_mesh.features.journal.gaps import JournalGaps
+    from akshi_mesh.features.journal.handover import JournalHandover
     from akshi_mesh.features.journal.keepers import Keepers
     from akshi_mesh.features.journal.positions import TreePositions
     from akshi_mesh.features.journal.removal import WriterRemover
@@ -350,6 +351,12 @@ class JournalService:
         from akshi_mesh.features.journal.removal import WriterRemover  # loads the engines
 
         return WriterRemover(self)
+
+    @cached_property
+    def handover(self) -> JournalHandover:
+        from akshi_mesh.features.journal.handover import JournalHandover  # loads the engines
+
+        return JournalHandover(self.sharing)
 
     @cached_property
     def delivery(self) -> JournalDelivery:

@@ -33,9 +33,7 @@ async def hand_over(journals: JournalService, names: Sequence[str], peer: str) -
 
     The other node answers with `accept`.
     """
-    from akshi_mesh.features.journal.handover import JournalHandover  # loads the engines
-
-    JournalHandover(journals.sharing).offer(names, peer)
+    journals.handover.offer(names, peer)
 
 
 @operations.reads(timeout_s=PATIENT_S)
@@ -43,6 +41,4 @@ async def handover_state(
     journals: JournalService, names: Sequence[str], peer: str
 ) -> HandoverState:
     """Compare with a peer now, and say what it lacks of the journals that were handed to it."""
-    from akshi_mesh.features.journal.handover import JournalHandover  # loads the engines
-
-    return await JournalHandover(journals.sharing).state(names, peer)
+    return await journals.handover.state(names, peer)
