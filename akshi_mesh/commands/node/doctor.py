@@ -33,7 +33,6 @@ from akshi_mesh.features.node.machine_checks import (
     run_check,
 )
 from akshi_mesh.process.home import shared_cache
-from akshi_mesh.storage.hold import CONFIRM, read_hold
 from identity.errors import AkshiError
 
 if TYPE_CHECKING:
@@ -107,6 +106,7 @@ def _findings(session: Session) -> Iterator[Finding]:
     from akshi_mesh.features.inference.checks import findings as model_findings
     from akshi_mesh.features.inference.checks import helper_findings
     from akshi_mesh.features.node import network_checks
+    from akshi_mesh.storage.hold import CONFIRM, read_hold
 
     yield from check_program()
     yield run_check("home", lambda: _checked(session))
