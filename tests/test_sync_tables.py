@@ -12,7 +12,7 @@ PACKAGES = ("akshi_mesh", "sandbox", "identity")
 # These indexes are databases of their own, whose tables have everyday names.
 OTHER_DATABASES = ("sync/search.py", "sync/tag_index.py")
 # These declare the life cycle of every table, by its name.
-LISTS = ("akshi_mesh/storage/catalog.py", "akshi_mesh/storage/leftovers.py")
+LISTS = tuple(f"akshi_mesh/storage/{name}.py" for name in ("catalog", "leftovers", "losses"))
 FIELDS = ("tasks_running", "tasks_parked")  # the API has fields with the names of these tables
 CREATED = re.compile(r"CREATE (?:VIRTUAL )?(?:TABLE|VIEW) IF NOT EXISTS (\w+)")
 IN_STATEMENT = re.compile(r"\b(?:FROM|JOIN|INTO|UPDATE|TABLE|ON|REFERENCES)\s+(\w+)")

@@ -107,6 +107,9 @@ class GrantHomeProvider(Protocol):
     def withdraw(self, node: StoppedNode, key: bytes) -> bool:
         """Revoke the grants of `key`, and return whether it had any."""
 
+    def refuse_unlisted(self, database: Database) -> None:
+        """Refuse the grants that this node has signed, but that `database` does not list."""
+
 
 class ProxyHomeProvider(Protocol):
     def use(self, config: Config, secrets: SecretsPort) -> None:

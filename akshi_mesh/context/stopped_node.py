@@ -135,6 +135,11 @@ def call_offline[ResultT](
     with room, closing(open_database(home, writes=operation.changes)) as database:
         if upgrade and operation.changes and is_old_home(database):
             upgrade(home, database, read_config)
+        if operation.changes and home.has_lost_database:  # `spend resume` deletes that marker
+            from akshi_mesh.storage.losses import hold_lost_database
+
+            hold_lost_database(home)
+            hooks.grant.refuse_unlisted(database)
         service = StoppedNode(hooks, home, read_config, database).service(operation.feature)
         with _erasing(database) if operation.erases else nullcontext():
             result: ResultT = trio.run(operation.run, service, OWNER, arguments)

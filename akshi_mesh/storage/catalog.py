@@ -341,7 +341,7 @@ CATALOG: Final = {
     "deploy_rights": Listed(PEER, "What it may deploy here", PERMITS),
     "directory_sightings": Listed(PEER, "When it was last seen"),
     "discarded_by_peers": Listed(PEER, "The entries that it erased before showing them"),
-    "fleet_lines": Listed(PEER, "A registrar's invitations", PERMITS),
+    "fleet_lines": Listed(PEER, "A registrar's invitations", PERMITS | FORBIDS),
     "fleet_papers": Listed(
         PEER, "Each fleet's revocations, and this node's membership", PERMITS | FORBIDS
     ),

@@ -25,13 +25,14 @@ class AccessKind(StrEnum):
     """A kind of access that can be on hold."""
 
     PEERS = "peers"  # all links and mail, and therefore all grants
+    MEMBERS = "members"  # only the peers that are admitted as members of a fleet
     TOKENS = "tokens"
     SECRETS = "secrets"
     MONEY = "money"
     AGENTS = "agents"  # the permissions with which agents reach outside the node
 
 
-_WORDS: Final = {AccessKind.AGENTS: "network access of agents"}
+_WORDS: Final = {AccessKind.AGENTS: "network access of agents", AccessKind.MEMBERS: "fleet members"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +52,7 @@ class AccessHold:
         )
 
 
-EVERYTHING: Final = frozenset(AccessKind)
+EVERYTHING: Final = frozenset(AccessKind) - {AccessKind.MEMBERS}  # PEERS includes them
 UNREADABLE: Final = AccessHold(EVERYTHING, "its file node.hold is unreadable")
 
 

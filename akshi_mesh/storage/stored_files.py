@@ -55,6 +55,9 @@ IN_HOME: Final = {
     "security/devices.cbor": ListedPath(
         PEER, "Your devices, also the removed ones", authority=PERMITS | FORBIDS
     ),
+    "security/handover.cbor": ListedPath(
+        PEER, "Your current devices, as a restore found them", "The next start", FORBIDS
+    ),
     "security/generations.cbor": ListedPath(
         NODE, "Which machine has taken over a restored key", authority=FORBIDS
     ),

@@ -357,6 +357,11 @@ def remove_rule(
 
     Example: akshi-node approvals remove-rule clerk 'GET https://example.org'
     """
+    delete_rule(session, agent, rule)
+    session.answer({"agent": agent, "removed": rule}, text=f"removed the rule from {agent}")
+
+
+def delete_rule(session: Session, agent: str, rule: str) -> None:
     from akshi_mesh.features.approvals import saved_rules
     from akshi_mesh.process.config_change import config_file, reloading
 
@@ -364,7 +369,6 @@ def remove_rule(
     if session.home.is_held():
         with reloading():
             session.call(node_operations.reload)
-    session.answer({"agent": agent, "removed": rule}, text=f"removed the rule from {agent}")
 
 
 def _rules(

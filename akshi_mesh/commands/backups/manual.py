@@ -17,7 +17,7 @@ from akshi_mesh.commands.backups.report import (
     report_restore,
 )
 from akshi_mesh.commands.backups.withheld import WithheldKey
-from akshi_mesh.commands.trust.confirming import review_hold
+from akshi_mesh.commands.confirming import review_hold
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.backups import packing, pieces
 from akshi_mesh.features.backups.damage import check_security_files

@@ -32,13 +32,14 @@ from akshi_mesh.commands.backups.report import (
     report_restore,
 )
 from akshi_mesh.commands.backups.unsealing import open_files
-from akshi_mesh.commands.trust.confirming import review_hold
+from akshi_mesh.commands.confirming import review_hold
 from akshi_mesh.config.model import parse_listen
 from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.backups.generations.files import begin_generation, known_generations
 from akshi_mesh.features.backups.inventory import Inventory
 from akshi_mesh.features.channels import operations as channel_operations
+from akshi_mesh.features.devices.handover import hand_over
 from akshi_mesh.features.devices.hooks import stored_group
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.trust import operations as trust_operations
@@ -87,6 +88,8 @@ def restore_device(
         # A new generation record makes the old machine stop if it ever comes back.
         known = (known_generations(local, copy.device) for local in copy.local_homes)
         begin_generation(staged, copy.device, recovery, chain.from_iterable(known))
+        for removed in hand_over(staged, copy.local_homes):
+            output.note(f"{removed} is no longer one of your devices, whatever you answer below")
         neighbors = _listening_nodes(session, copy.local_homes)
         ports = [address.port for address in neighbors.values()]
         port_notes = choose_free_ports(staged.config_path, ports)

@@ -33,7 +33,7 @@ from akshi_mesh.cli.session import (
 from akshi_mesh.cli.shortened import note_shortened
 from akshi_mesh.commands.node.doctor import apparmor, doctor, microvm
 from akshi_mesh.commands.node.present_status import present_status
-from akshi_mesh.errors import CommandFailed, Refused, Unreachable
+from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
 from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
 from akshi_mesh.presentation import diagnostics, human
@@ -497,6 +497,9 @@ def fsck(
     repair: Annotated[
         bool, Option("--repair", help="Repair the node's database, and list what is lost.")
     ] = False,
+    keep_access: Annotated[
+        bool, Option(help="With --repair: confirm that all access that it lists is still wanted.")
+    ] = False,
     compact: Annotated[
         bool, Option("--compact", help="Shrink an intact database, and rebuild its indexes.")
     ] = False,
@@ -521,6 +524,8 @@ def fsck(
         repair_store,
     )
 
+    if keep_access and not repair:
+        raise UsageError("--keep-access needs --repair")
     config = session.config()
     network = config.mesh.network
     with session.node_or_lock() as node, progress("reading every page"):
@@ -550,7 +555,19 @@ def fsck(
             )[0]
             found = check_databases_offline(session.home, minimum=config.sandbox.for_workers)
             report = report_of([*check_presence(session.home), *report["findings"], *found])
-    print_report(session, report, what="fsck")
+    _finish_fsck(session, report, repair=repair, recover=bool(recover), keeps_access=keep_access)
+
+
+def _finish_fsck(
+    session: Session, report: CheckReport, *, repair: bool, recover: bool, keeps_access: bool
+) -> None:
+    try:
+        print_report(session, report, what="fsck")
+    finally:  # a finding that no repair can fix must not keep the owner from answering
+        if repair:
+            from akshi_mesh.commands.confirming import review_hold
+
+            review_hold(session, keeps_access=keeps_access)
     if not (repair or recover):
         for aside in sorted(session.home.path.glob("node.db.damaged-*[0-9]")):
             output.note(

@@ -287,7 +287,7 @@ def confirm(
 
     Example: akshi-node trust confirm --except peer:laptop --except token:editor
     """
-    from akshi_mesh.commands.trust import confirming
+    from akshi_mesh.commands import confirming
 
     confirming.confirm(session, except_ or (), is_preview=dry_run)
 

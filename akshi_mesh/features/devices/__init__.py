@@ -9,6 +9,7 @@ ordinary trust entries. Start with `service.py`. Spec: docs/spec/devices.md.
     names.py      chooses local names, and applies renames
     exchange.py   gossips records, and runs both sides of a join
     removal.py    plans and applies removals and renames
+    handover.py   gives a restored device the current records
     dropped.py    sends the roster to devices that it leaves out
     review.py     stops and reports what a lost device left behind
     contacts.py   publishes this node's addresses, and uses those of the others

@@ -1,6 +1,7 @@
 """Create, join, change and leave the owner's device group."""
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import astuple
 from typing import Final, NoReturn
 
@@ -23,6 +24,7 @@ from akshi_mesh.features.devices.exchange import (
     TrustedSince,
     Welcome,
 )
+from akshi_mesh.features.devices.handover import HANDOVER_FILE, load_handover
 from akshi_mesh.features.devices.informants import DeviceInformants
 from akshi_mesh.features.devices.listing import GroupListing
 from akshi_mesh.features.devices.operations import JOIN_S, GroupIdentity
@@ -86,6 +88,22 @@ class DevicesService:
         self.removals = GroupRemovals(
             self._state, node, self.listing, self.entries.names, self.exchange, self._settle
         )
+
+    def start(self) -> None:
+        """Apply the group's records, with any that a restore has left, before a peer connects."""
+        home = self._node.home
+        handover = load_handover(home)
+        group = self._state.group
+        if handover and group and handover.group == group.id:
+            with self._informants.hearing_from(handover.sender):
+                for record in handover.records:
+                    group.add(record)
+                self.entries.apply()
+        else:
+            self.entries.apply()
+        if handover:
+            with suppress(OSError):  # applying the records again changes nothing
+                (home.security / HANDOVER_FILE).unlink()
 
     async def run(self) -> NoReturn:
         """Keep trust entries and addresses in sync with the device group, until cancelled.
@@ -425,7 +443,7 @@ def build(node: NodeContext) -> DevicesService:
     node.expects.append(service.dropped.is_owed)
     node.devices = service
     node.ports.devices = service
-    node.starts.append(lambda: service.try_to(service.entries.apply))  # before any peer connects
+    node.starts.append(lambda: service.try_to(service.start))
     node.listening += service.run, service.reviews.run
     node.agent_added.append(lambda _agent: service.agents_changed())
     node.follow(lambda _config: service.agents_changed(), after_agents=True)

@@ -77,13 +77,13 @@ class FleetHost:
 
     def __post_init__(self) -> None:
         record = self.database.value("SELECT record FROM fleet_enrolment")
-        self._enrolment = None if record is None else Enrolment.decode(record)
+        self.stored_enrolment = None if record is None else Enrolment.decode(record)
 
     @property
     def enrolment(self) -> Enrolment | None:
         """This node's stored fleet settings, or None if it has not joined or created a fleet."""
         own = self.members.own
-        found = self._enrolment
+        found = self.stored_enrolment
         return found if own and found and own.fleet == found.contact.fleet else None
 
     @property
@@ -97,7 +97,7 @@ class FleetHost:
             if enrolment is not None:
                 sql = "INSERT INTO fleet_enrolment VALUES (1, ?)"
                 self.database.execute(sql, (enrolment.encode(),))
-        self._enrolment = enrolment
+        self.stored_enrolment = enrolment
 
     def login_at(self, url: BrokerUrl) -> str:
         """Return this node's NATS credentials for the broker at `url`.

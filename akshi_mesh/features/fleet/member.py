@@ -21,11 +21,13 @@ from akshi_mesh.features.fleet.messages import (
 )
 from akshi_mesh.features.fleet.registrar import Registrar
 from akshi_mesh.features.fleet.registrar_client import BrokerLogin, RegistrarClient
+from identity.errors import IdentityError
 from identity.membership import is_tag, open_membership
 from identity.trust import is_petname
 
 JOIN_TIMEOUT_S: Final = 20.0  # in a script, the broker and the registrar may still be starting
 LEAVE_TIMEOUT_S: Final = 5.0
+CATCH_UP_S: Final = 60.0  # a fleet must not stay down because its registrar is
 PAGES_MAX: Final = 1_024
 
 
@@ -128,14 +130,33 @@ class FleetMember:
             assert row is not None, "`init` enters the registrar before it stores its membership"
             host.members.join(registrar.renew(row, contact.useful(host.reached_at())).raw)
             return
+        await self._ask_to_renew(contact)
+
+    async def catch_up(self) -> str:
+        """Fetch the revocations that a restore or a repair lost. Return why that failed, or ""."""
+        # A repair may have lost the membership itself, which the renewal then brings back.
+        enrolment = self._host.stored_enrolment
+        if enrolment is None or enrolment.contact.registrar == self._host.me:
+            return ""
+        with trio.move_on_after(CATCH_UP_S):
+            try:
+                await self._ask_to_renew(enrolment.contact, timeout_s=CATCH_UP_S)
+            except (Denied, PeerSilent, IdentityError) as failure:
+                return str(failure)
+            return ""
+        return f"the registrar did not respond within {CATCH_UP_S:g} s"
+
+    async def _ask_to_renew(self, contact: RegistrarContact, *, timeout_s: float = 0.0) -> None:
+        host = self._host
         client = self._client(contact)
         request = self._request(RequestKind.RENEW, contact)
-        answer = await client.ask(request)
-        if host.enrolment is None or host.enrolment.contact != contact:
+        answer = await client.ask(request, timeout_s=timeout_s)
+        if host.stored_enrolment is None or host.stored_enrolment.contact != contact:
             return  # the node left or rejoined during the request
         self._take(contact, answer)
         if answer.revocations > request.revocations:
-            answer = await client.ask(RegistrarRequest(RequestKind.REVOCATIONS, host.me))
+            request = RegistrarRequest(RequestKind.REVOCATIONS, host.me)
+            answer = await client.ask(request, timeout_s=timeout_s)
             host.members.apply(answer.revocation_list)
 
     def _take(self, contact: RegistrarContact, answer: RegistrarAnswer) -> None:

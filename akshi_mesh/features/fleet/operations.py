@@ -362,6 +362,15 @@ async def other_tags(fleet: FleetService, tag: str, *, did: str = "") -> list[st
     return await fleet.other_tags(tag, did=did)
 
 
+@operations.changes(offline=True, timeout_s=ASKING_S)
+async def catch_up(fleet: FleetService) -> Done:
+    """Ask the registrar for the fleet's revocations, for at most a minute.
+
+    `note` says why that failed. It is empty on success, and on a node that has nobody to ask.
+    """
+    return {"note": await fleet.member.catch_up()}
+
+
 @operations.reads(offline=True)
 async def findings(fleet: FleetService) -> list[Finding]:
     """Return the `doctor` findings for this node's fleet, if it is in one."""

@@ -13,6 +13,7 @@ from akshi_mesh.features.fleet.registrar import Registrar
 from akshi_mesh.features.fleet.registrar_broker import RegistrarBroker
 from akshi_mesh.features.fleet.registrar_client import subject_of
 from akshi_mesh.process.containment import contained
+from akshi_mesh.storage.hold import AccessKind
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.circuit import BrokerMessage, key_of_name
@@ -54,7 +55,7 @@ class RegistrarServer:
         node = self._node
         self._share = share = self._share or LoopShare(takes_idle_time=lambda: True)
         await share.settle()
-        if (registrar := self._registrar()) is None:
+        if (registrar := self._registrar()) is None or node.hold.holds(AccessKind.MEMBERS):
             return None
         with contained("fleet.not_answered"), suppress(HandshakeFailed):
             with share:

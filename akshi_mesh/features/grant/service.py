@@ -49,6 +49,8 @@ CREATE TABLE IF NOT EXISTS grants_withdrawn (
 ) STRICT, WITHOUT ROWID
 """
 TABLES = (_GRANTS, _WITHDRAWN)
+# While this ID is withdrawn, so is each grant that is not stored as given; see `hooks.py`.
+UNLISTED: Final = b""
 SIDE_MAX: Final = 1_024  # grants per side; more are refused until one expires
 SHARE_MAX: Final = 64  # presented grants per original holder, who can create keys for free
 # Each newly presented grant costs an fsync, so allow a burst of 128 per holder, then 64 a day.
@@ -167,6 +169,9 @@ class GrantStore:
         for link in grant.links:
             if link.id in self._withdrawn:
                 return f"what {Did(link.holder)} was given was withdrawn"
+        is_unlisted = grant.issuer == self.me and grant.links[0].id not in self._sides["given"]
+        if is_unlisted and UNLISTED in self._withdrawn:
+            return "it was given before a restore or repair of its issuer"
         for key in grant.keys[1:]:
             # An Ed25519 key and its negation (its "twin") share one X25519 key, so the same party
             # controls both.

@@ -22,7 +22,10 @@ import apsw
 from akshi_mesh.api.findings import lost, passed, warned
 from akshi_mesh.api.shapes import Finding
 from akshi_mesh.context.home_hooks import HomeHooks
+from akshi_mesh.process.home import Home
 from akshi_mesh.storage.catalog import is_copied
+from akshi_mesh.storage.hold import AccessKind, place_hold
+from akshi_mesh.storage.losses import guarded_by
 from identity.files import flush_path
 from identity.log_counter import counter_path
 from sync.errors import DatabaseDamaged
@@ -90,6 +93,7 @@ def salvage(
             incomplete = set(tables)
             findings.append(lost("latest changes", f"lost with {path.name}-wal"))
         findings += take_precautions(hooks, fresh, incomplete | unverified)
+        findings += _hold_access(hooks, fresh, Home(path.parent), incomplete | unverified)
     aside = path.with_name(f"{path.name}.damaged-{now_ms}")
     for source, target in ((path, aside), (fresh_path, path)):
         for old, new in zip(_with_logs(source), _with_logs(target), strict=True):
@@ -105,6 +109,20 @@ def take_precautions(hooks: HomeHooks, database: Database, tables: set[str]) -> 
     """Have features halt whatever relies on `tables`, which may be incomplete or wrong."""
     halted = (on_loss(database, frozenset(tables)) for on_loss in hooks.on_loss)
     return [warned("precaution", why, "") for why in halted if why]
+
+
+def _hold_access(hooks: HomeHooks, fresh: Database, home: Home, tables: set[str]) -> list[Finding]:
+    """Put on hold what `tables` guard. This must precede the replacement of the database."""
+    kinds = guarded_by(tables)
+    if not kinds:
+        return []
+    if AccessKind.TOKENS in kinds:
+        hooks.client.suspend_tokens(fresh)
+    place_hold(home.hold_path, kinds, "its database was repaired")
+    why = (
+        f"revocations may be lost, so these wait for your confirmation: {', '.join(sorted(kinds))}"
+    )
+    return [warned("precaution", why, "")]
 
 
 def _unverified_tables(path: Path) -> set[str]:

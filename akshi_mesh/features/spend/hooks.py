@@ -19,7 +19,7 @@ def _halt(database: Database, tables: Set[str]) -> str:
     from akshi_mesh.features.spend.store import SpendStore
     from akshi_mesh.process.machine_clock import wall_ms
 
-    if tables.isdisjoint({"spend_switch", "spend_counts"}):
+    if tables.isdisjoint({"spend_switch", "spend_counts", "spend_reservations"}):
         return ""
     SpendStore(database).switch(is_on=True, at_ms=wall_ms())
     return "paid actions are halted; to allow them again: akshi-node spend resume"

@@ -88,6 +88,8 @@ class MemberBook:
 
     Attributes:
         note: writes an audit record (code, key, fields), or raises StorageUnavailable.
+        is_held: returns whether members wait for the owner, because revocations may be lost.
+            Their memberships then count as expired.
         on_change: called with the keys whose membership was added, changed, expired or revoked.
         on_list: called with each new revocation list, after it has been applied.
     """
@@ -98,6 +100,7 @@ class MemberBook:
     me: Callable[[], bytes]
     network: Callable[[], str]
     note: Callable[[str, bytes, Facts], None]
+    is_held: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
         self._cache: dict[bytes, KnownMember | None] = {}
@@ -256,6 +259,8 @@ class MemberBook:
 
         Return None if it is not newer than the stored one. Raises IdentityError.
         """
+        if self.is_held():
+            raise TrustRefused("fleet members wait until this node's owner confirms their access")
         known = self.get(key)
         if known is not None and chain == self.chain_of(key):
             return None
@@ -329,7 +334,7 @@ class MemberBook:
                 self.database.execute(sql, (tag, member.key))
 
     def _is_valid(self, member: KnownMember) -> bool:
-        is_current = member.until_ms > self.trust.now_ms()
+        is_current = member.until_ms > self.trust.now_ms() and not self.is_held()
         return (
             is_current and member.fleet in self.trust.store.fleets and not self._is_revoked(member)
         )

@@ -15,6 +15,7 @@ from akshi_mesh.features.node.fsck import REPAIR, check_store, repair_store
 from akshi_mesh.process.home import Home, did_of
 from akshi_mesh.program.hook_providers import home_hooks
 from akshi_mesh.program.main import main
+from akshi_mesh.storage.hold import read_hold
 from akshi_mesh.tables import TABLES
 from identity.device_records import DeviceRole
 from identity.files import load_trust, save_trust
@@ -94,7 +95,7 @@ def test_repair_names_only_the_unverified_tables_and_keeps_feed_positions(store)
     head = JournalFeed(store.node.database, "notes").head()
     store.flip("sqlite_schema", "journal_entries", "store_labels")
     findings = store.repair()
-    assert marked(findings, "is_warning") == {"table store_labels"}
+    assert marked(findings, "is_warning") == {"table store_labels", "precaution"}
     assert not marked(findings, "is_lost")
     store.mesh.assert_has(store.node, TEXTS)
     assert JournalFeed(store.node.database, "notes").head() == head
@@ -110,6 +111,23 @@ def test_unverified_tables_halt_payments_and_deployments(store):
     store.flip("spend_counts", "agent_records")
     assert "spend resume" in str(store.repair())
     assert not store.node.database.rows("SELECT * FROM deploy_rights")
+
+
+@pytest.mark.parametrize(
+    ("table", "kinds"),
+    [
+        ("secret_revocations", {"secrets"}),
+        ("fleet_papers", {"members"}),
+        ("mcp_pins", {"agents"}),
+        ("clients_without_images", {"tokens"}),
+        ("tasks_sent", None),
+    ],
+)
+def test_repair_holds_only_what_the_lost_table_guards(store, table, kinds):
+    store.flip(table, offset=0)
+    store.repair()
+    hold = read_hold(Home(store.path.parent).hold_path)
+    assert (hold and hold.kinds) == kinds
 
 
 def test_repair_row_by_row_keeps_labels_and_unsigned_entries(store):

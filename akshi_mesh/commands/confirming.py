@@ -12,13 +12,16 @@ from functools import partial
 
 import click
 
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.commands.approvals.commands import delete_rule
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents.api import permissions as agent_operations
 from akshi_mesh.features.agents.packages.contents import rights_of
 from akshi_mesh.features.client import operations as client_operations
 from akshi_mesh.features.deploy import operations as deploy_operations
+from akshi_mesh.features.fleet import operations as fleet_operations
 from akshi_mesh.features.grant import operations as grant_operations
 from akshi_mesh.features.secrets import operations as secret_operations
 from akshi_mesh.features.spend import operations as spend_operations
@@ -26,8 +29,11 @@ from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.storage.hold import CONFIRM, AccessHold, AccessKind, read_hold
+from akshi_mesh.storage.losses import hold_lost_database
 from identity.errors import AkshiError
+from identity.files import load_trust
 
+_WITH_MEMBERS = frozenset({AccessKind.PEERS, AccessKind.MEMBERS})
 _NOTHING = "nothing"
 _QUESTION = (
     f"What have you withdrawn since? Type its names from this list, or `{_NOTHING}`. "
@@ -49,6 +55,7 @@ def review_hold(session: Session, *, keeps_access: bool, may_ask: bool = True) -
 
     `keeps_access` is a script's answer. The caller must not hold the home's lock.
     """
+    hold_lost_database(session.home)
     hold = read_hold(session.home.hold_path)
     if hold is None:
         return
@@ -74,6 +81,7 @@ def review_hold(session: Session, *, keeps_access: bool, may_ask: bool = True) -
 def confirm(session: Session, exceptions: Sequence[str], *, is_preview: bool) -> None:
     """Withdraw `exceptions`, and lift the hold. Raises UsageError before it changes anything."""
     session.require_home()
+    hold_lost_database(session.home)
     hold = read_hold(session.home.hold_path)
     if hold is None and exceptions:
         why = "could not withdraw anything: this node is not on hold"
@@ -127,11 +135,25 @@ def _lift(session: Session, hold: AccessHold, withdrawn: Sequence[HeldAccess]) -
     for access in reversed(withdrawn):
         access.withdraw()
         output.note(escape_text(f"withdrew {access.name}"))
+    if hold.kinds & _WITH_MEMBERS:
+        _fetch_revocations(session)
     if AccessKind.TOKENS in hold.kinds:
         for client in session.call(client_operations.list_):
             if client.is_suspended:
                 session.call(client_operations.confirm, client.name)
     session.call(trust_operations.confirm)
+
+
+def _fetch_revocations(session: Session) -> None:
+    """Ask a fleet's registrar first, because its signed removals beat the owner's answer."""
+    try:
+        with output.progress("asking for the fleet's revocations"):
+            why = session.call(fleet_operations.catch_up)["note"]
+    except (OperatorError, AkshiError) as failure:  # such as a runtime.toml for another machine
+        why = str(failure) if load_trust(session.home.path).fleets else ""
+    if why:
+        output.note(escape_text(f"could not fetch the fleet's revocations: {why}"))
+        output.note("they apply as soon as a broker, the registrar or a member sends them")
 
 
 def _held_access(session: Session, hold: AccessHold) -> list[HeldAccess]:
@@ -142,7 +164,20 @@ def _held_access(session: Session, hold: AccessHold) -> list[HeldAccess]:
         AccessKind.MONEY: _payments,
         AccessKind.AGENTS: _permissions_of_agents,
     }
-    return [access for kind in listers if kind in hold.kinds for access in listers[kind](session)]
+    held = [access for kind in listers if kind in hold.kinds for access in listers[kind](session)]
+    return [*held, *_members(session)] if hold.kinds & _WITH_MEMBERS else held
+
+
+def _members(session: Session) -> Iterator[HeldAccess]:
+    """List the members of a registrar, which has nobody to ask whom it has revoked."""
+    try:
+        fleet = session.call(fleet_operations.status)
+    except NotFound:
+        return
+    for member in session.call(fleet_operations.members) if fleet.registrar == fleet.did else ():
+        if member.did != fleet.did:
+            revoke = partial(session.call, fleet_operations.revoke, member.did)
+            yield HeldAccess(f"member:{member.name}", "(to withdraw it, start the node)", revoke)
 
 
 def _peers(session: Session) -> Iterator[HeldAccess]:
@@ -158,7 +193,8 @@ def _peers(session: Session) -> Iterator[HeldAccess]:
         if peer.approves:
             detail = "may approve requests for you"
             yield HeldAccess(f"approves:{who}", detail, partial(remove, approves=True))
-    for grant in session.call(grant_operations.list_):
+    # A grant that its holder has used is listed twice: as given, and as shown.
+    for grant in {grant.id: grant for grant in session.call(grant_operations.list_)}.values():
         if grant.side != "held" and grant.state == "in force":
             drop = partial(session.call, grant_operations.drop, grant.id)
             yield HeldAccess(f"grant:{grant.id[:12]}", f"to {grant.holder}", drop)
@@ -200,6 +236,10 @@ def _permissions_of_agents(session: Session) -> Iterator[HeldAccess]:
         deny = partial(session.call, agent_operations.deny, agent.name)
         for right in sorted(rights_of(agent)):
             yield HeldAccess(f"agent:{agent.name}:{right}", "", partial(deny, [right], exact=True))
+        policies = [*agent.approval.values(), *filter(None, [agent.labels])]
+        for rule in sorted({rule for policy in policies for rule in policy.allow}):
+            remove = partial(delete_rule, session, agent.name, rule)
+            yield HeldAccess(f"rule:{agent.name}:{rule}", "needs no approval", remove)
         if agent.spend is not None:
             detail = f"{agent.spend.daily} a day"
             yield HeldAccess(f"budget:{agent.name}", detail, partial(deny, budget=True))
