@@ -13,7 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast, overload
 from uuid import UUID, uuid4
 
-from akshi_mesh.api.errors import OLDER_NODE, BadRequest, NotFound, RecordConflict
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound, RecordConflict
 from akshi_mesh.api.notices import OF_QUERY
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.client.downloads import AsyncFileDownload, FileDownload, open_file
@@ -41,7 +41,7 @@ from akshi_mesh.features.records.operations import (
 if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
     from akshi_schema.plain import Mismatch
     from akshi_schema.record_defaults import generated_notes
-    from akshi_schema.record_groups import GroupCollector
+    from akshi_schema.record_groups import GroupCollector, GroupsChanging
     from akshi_schema.record_limits import Overrun, overrun_of
     from akshi_schema.record_queries import TypedQuery, misfits_text, unchecked_text
     from akshi_schema.record_updates import RecordEdit, user_key
@@ -58,7 +58,7 @@ if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
 else:
     from sandbox.sdk.python.akshi_schema.plain import Mismatch
     from sandbox.sdk.python.akshi_schema.record_defaults import generated_notes
-    from sandbox.sdk.python.akshi_schema.record_groups import GroupCollector
+    from sandbox.sdk.python.akshi_schema.record_groups import GroupCollector, GroupsChanging
     from sandbox.sdk.python.akshi_schema.record_limits import Overrun, overrun_of
     from sandbox.sdk.python.akshi_schema.record_queries import (
         TypedQuery,
@@ -289,12 +289,8 @@ class AsyncRecords[T]:
         try:
             while collector.add(page := await ask(**collector.request())):
                 pass
-        except BadRequest as error:
-            if not str(error).startswith(OLDER_NODE):
-                raise
-            return await ask()  # a 0.12 node has no pages, and returns all groups or an error
-        if collector.warning:
-            report(self.journal, [{"text": collector.warning, "hint": ""}])
+        except GroupsChanging as error:
+            raise Denied(str(error), hint=error.hint) from None
         return page | {"groups": collector.groups}
 
     async def _report_total(self, query: TypedQuery, total: Mapping[str, Any]) -> None:

@@ -13,7 +13,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.shortened import note_shortened, same_command
 from akshi_mesh.commands.records.conditions import TypedCondition
 from akshi_mesh.commands.records.display import group_row, record_row
-from akshi_mesh.errors import UsageError
+from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.records import operations
 from akshi_mesh.features.records.operations import PAGE_MAX, RecordInfo
 
@@ -123,19 +123,20 @@ def _print_groups(
 ) -> bool:
     """Print a line for each group, and return whether any record matches."""
     if TYPE_CHECKING:  # mypy knows the SDK's modules by their top-level names
-        from akshi_schema.record_groups import GroupCollector
+        from akshi_schema.record_groups import GroupCollector, GroupsChanging
     else:
-        from sandbox.sdk.python.akshi_schema.record_groups import GroupCollector
+        from sandbox.sdk.python.akshi_schema.record_groups import GroupCollector, GroupsChanging
 
     groups: dict[str, dict[str, Any]] = {}
     last_pages = []
     for name, call in calls.items():
         collector = GroupCollector()
-        while collector.add(page := call(by=by, min_count=min_count, **collector.request())):
-            pass
+        try:
+            while collector.add(page := call(by=by, min_count=min_count, **collector.request())):
+                pass
+        except GroupsChanging as error:
+            raise Refused(str(error), hint=error.hint) from None
         last_pages.append(page)
-        if collector.warning:
-            output.note(collector.warning)
         for values, total in collector.groups:
             # A group can appear or vanish between the count and the sum.
             empty = {"by": dict(zip(by, values, strict=True))} | dict.fromkeys(calls, 0)

@@ -10,7 +10,7 @@ import akshi_schema.files
 from akshi_schema.files import is_file
 from akshi_schema.plain import Mismatch
 from akshi_schema.record_defaults import generated_notes
-from akshi_schema.record_groups import GroupCollector
+from akshi_schema.record_groups import GroupCollector, GroupsChanging
 from akshi_schema.record_limits import overrun_of
 from akshi_schema.record_queries import FieldCondition, TypedQuery, misfits_text, unchecked_text
 from akshi_schema.record_updates import RecordEdit, user_key
@@ -198,10 +198,11 @@ class Records[T]:
         if "by" not in request:
             return self._ask(verb, **request)
         collector = GroupCollector()
-        while collector.add(page := self._ask(verb, **request, **collector.request())):
-            pass
-        if collector.warning:
-            task.log("warning", f"journal {self.journal!r}: {collector.warning}")
+        try:
+            while collector.add(page := self._ask(verb, **request, **collector.request())):
+                pass
+        except GroupsChanging as error:
+            raise Fault("unavailable", f"{error}; {error.hint}") from None
         return page | {"groups": collector.groups}
 
     def _log_misfits(self, query: TypedQuery, total: Json) -> None:

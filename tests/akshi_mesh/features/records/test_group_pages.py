@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from sandbox.sdk.python.akshi_schema.record_groups import GroupCollector
+from sandbox.sdk.python.akshi_schema.record_groups import GroupCollector, GroupsChanging
 from sync.errors import JournalError
 from sync.records import group_pages
 from sync.records.answers import count_in
@@ -83,23 +83,29 @@ def test_more_than_ten_thousand_groups_need_pages_or_a_minimum():
     assert {key: count for (key,), count in collector.groups} == Counter(numbers)
 
 
-@pytest.mark.parametrize(("changes", "is_exact"), [(1, True), (99, False)])
-async def test_collector_starts_again_after_a_change_and_warns_if_they_go_on(
-    monkeypatch, changes, is_exact
-):
-    monkeypatch.setattr(group_pages, "PAGE_GROUPS_MAX", 2)
-    desk = Desk()
-    people = {str(number): {"nid": number} for number in range(5)}
+async def collect_while_changing(desk, people, changes):
+    """Move a record from the first page to the last, or back, after each of some pages."""
     await write(desk, people)
     collector = GroupCollector()
     while collector.add(await desk.count(by=["nid"], **collector.request())):
         if changes:
             changes -= 1
-            people[f"new-{changes}"] = {"nid": 0}
+            people["0"] = {"nid": 9 - people["0"]["nid"]}
             await write(desk, people)
-    found = {tuple(values): count for values, count in collector.groups}
-    assert (found == oracle(people, ["nid"])) == is_exact
-    assert (collector.warning is None) == is_exact
+    return {tuple(values): count for values, count in collector.groups}
+
+
+async def test_collector_starts_again_after_a_change(monkeypatch):
+    monkeypatch.setattr(group_pages, "PAGE_GROUPS_MAX", 2)
+    people = {str(number): {"nid": number} for number in range(5)}
+    assert await collect_while_changing(Desk(), people, 1) == oracle(people, ["nid"])
+
+
+async def test_collector_returns_no_mixed_totals_if_the_changes_go_on(monkeypatch):
+    monkeypatch.setattr(group_pages, "PAGE_GROUPS_MAX", 2)
+    people = {str(number): {"nid": number} for number in range(5)}
+    with pytest.raises(GroupsChanging):
+        await collect_while_changing(Desk(), people, 99)
 
 
 async def test_page_ends_at_its_size_but_is_never_empty(monkeypatch):
