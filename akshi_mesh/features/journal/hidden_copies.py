@@ -66,7 +66,7 @@ class ErasureAnnouncer:
         )
         if not is_within_limit:
             sentence = (
-                f"{name} has erased more than {DAILY_MAX} records in a day. The rest of those in "
+                f"Erasures by {name} exceed the limit of {DAILY_MAX} records a day. The rest in "
                 f"{journal!r} stay hidden on this node until you decide"
             )
         self.announce(f"journal {journal}", f"{sentence}: {STATUS}")

@@ -240,7 +240,7 @@ class Hiding:
         decider = reasons[0].signer if reasons else cutter or facts.me
         sides = [facts.sides(reason.signer, target.node) for reason in reasons]
         fates = dict(zip(reasons, map(fate_of, sides), strict=True))
-        is_timed = self._grant_timer(facts.journal, place, target, fates)
+        is_timed = self._grant_timer(facts, place, target, fates)
         since_ms = self.clock()[1] if is_timed else None
         for reason in () if is_timed else reasons:
             self.timed.note_untimed(reason.place)
@@ -255,7 +255,7 @@ class Hiding:
                 return
 
     def _grant_timer(
-        self, journal: str, place: EntryPlace, target: Target, fates: Mapping[_Reason, Fate]
+        self, facts: StoredFacts, place: EntryPlace, target: Target, fates: Mapping[_Reason, Fate]
     ) -> bool:
         """Return whether the undo time destroys a copy, which may use up a signer's allowance."""
         if Fate.AFTER_UNDO in fates.values():
@@ -263,15 +263,22 @@ class Hiding:
         limited = [reason for reason, fate in fates.items() if fate is Fate.AFTER_UNDO_WITHIN_LIMIT]
         if limited and self._store.bin.is_timed(place):
             return True  # an erasure is revisited whenever a cut changes, but counts only once
+        upstream = facts.state.links.upstream
         for reason in limited:
-            is_allowed = self._use_allowance(journal, reason, target)
-            self.on_branch_erased(journal, reason.signer, is_allowed)
+            above = None if reason.signer == upstream else upstream
+            is_allowed = self._use_allowance(facts.journal, reason, target, above=above)
+            self.on_branch_erased(facts.journal, reason.signer, is_allowed)
             if is_allowed:
                 return True
         return False
 
-    def _use_allowance(self, journal: str, reason: _Reason, target: Target) -> bool:
-        """Count an erasure toward its signer's daily limit, in which a record counts once."""
+    def _use_allowance(
+        self, journal: str, reason: _Reason, target: Target, *, above: bytes | None = None
+    ) -> bool:
+        """Count an erasure toward its signer's daily limit, in which a record counts once.
+
+        All signers `above` one upstream also share a limit, because a thief can invent them.
+        """
         now_ms = self.clock()[0]
         since = (reason.signer, now_ms - DAY_MS)
         today = "FROM tree_rulings WHERE signer = ? AND destroyed_ms > ?"
@@ -281,8 +288,13 @@ class Hiding:
             return True
         if self._db.value(f"SELECT count(*) {today}", since) >= DAILY_MAX:
             return False
-        sql = "UPDATE tree_rulings SET destroyed_ms = ? WHERE log = ? AND seq = ?"
-        self._db.execute(sql, (now_ms, *reason.place))
+        # An erasure's `link` is the upstream whose shared limit it has used.
+        sql = "SELECT count(*) FROM tree_rulings INDEXED BY tree_destroyed"
+        sql += " WHERE destroyed_ms > ? AND link = ?"
+        if above and self._db.value(sql, (now_ms - DAY_MS, above)) >= DAILY_MAX:
+            return False
+        sql = "UPDATE tree_rulings SET destroyed_ms = ?, link = ? WHERE log = ? AND seq = ?"
+        self._db.execute(sql, (now_ms, above, *reason.place))
         return True
 
     def write_history(

@@ -138,6 +138,18 @@ def test_an_upstream_gets_no_further_allowance_from_another_signer(tree):
     assert {"north", "n1"} <= set(tree.holding(place))
 
 
+def test_the_nodes_above_the_upstream_share_one_allowance(tree, limit_of_two):
+    """A stolen top can invent an inviter, and so bring a further signer."""
+    tree.invite(tree.extra, tree.hq)
+    tree.settle(30)
+    places = [tree.add(tree.n1, "patch", record=record) for record in "abcd"]
+    signers = (tree.hq, tree.extra, tree.extra, tree.north)
+    for signer, place, record in zip(signers, places, "abcd", strict=True):
+        tree.rule(signer, EntryErasure(place, record))
+    tree.pass_time(UNDO_S)
+    assert ["n1" in tree.holding(place) for place in places] == [False, False, True, False]
+
+
 @pytest.mark.parametrize("position", ["downstream", "equal"])
 def test_nobody_but_an_upstream_destroys_own_entries(tree, position):
     place = tree.add(tree.n1, "patch", record="r")
