@@ -65,9 +65,12 @@ def is_handed_over(trust: TrustedNodes, engine: JournalEngine, journal: str, pee
     """Return whether a connected `peer` asks this node to become its upstream in `journal`.
 
     A former downstream still sends that mark after `journal unshare`, and offers nothing by it.
+    Nor does a reader, which a handover would turn into a writer.
     """
     link = engine.sharing.links.get(peer)
     if link is None or Mark.UPSTREAM not in link.their_terms.marks_of(journal):
+        return False
+    if trust.covers(peer, "reader", journal):
         return False
     was_below = engine.trees.view.inviter_of(journal, peer) == engine.erasures.me
     return not (was_below or peer in trust.store.downstreams_of(journal))

@@ -14,6 +14,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.journal.accepting import give_right
 from akshi_mesh.features.journal.operations import HandoverState
+from akshi_mesh.features.journal.unshown import removal_notices
 from akshi_mesh.presentation.human import plural
 from akshi_mesh.process.machine_clock import now
 from identity.keys import Did
@@ -24,12 +25,14 @@ from sync.journal.link import TallyVerdict
 from sync.journal.messages import LevelAsked
 from sync.journal.tables.file_holders import files_not_held_by, peer_mode
 from sync.journal.terms import Mark
+from sync.support import is_before
 
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.sharing import JournalSharing
 
 ANSWER_S: Final = 2.0  # how long one call waits for the peers
 CHECK_S: Final = 0.1
+TAKES_OVER_SINCE: Final = "0.13"  # before, `accept` would only make the two nodes equals
 _FETCHES_ALL: Final = 1  # a bit of a peer's mode in docs/spec/files.md
 
 
@@ -47,6 +50,10 @@ class JournalHandover:
     def offer(self, journals: Sequence[str], who: str) -> None:
         """Check all `journals`, and only then offer any."""
         peer = self._find(journals, who)
+        release = self._mesh.support.release_of(peer)
+        if release is not None and is_before(release, TAKES_OVER_SINCE):
+            why = f"could not hand over to {self._name(peer)}: it runs release {release}"
+            raise Denied(why, hint=f"upgrade that node to {TAKES_OVER_SINCE} or newer")
         for journal in journals:
             if journal not in self._engine.store.journals():
                 raise NotFound(f"journal {journal!r} not found", hint="akshi-node journal list")
@@ -56,6 +63,9 @@ class JournalHandover:
             is_invited = peer in self._trust.store.downstreams_of(journal)
             if is_invited or self._engine.trees.is_below(journal, peer):
                 raise Denied(f"could not hand over {journal!r}: {who} is below this node in it")
+            # The new top would show those edits, and know nothing of the removal.
+            for notice in removal_notices(self.sharing.database, self._trust.store, journal):
+                raise Denied(f"could not hand over: {notice['text']}", hint=notice["hint"])
             self.sharing.check_sharing(journal, who)
         for journal in journals:
             if self._trust.store.upstream_of(journal) != peer:

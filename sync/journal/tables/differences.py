@@ -139,6 +139,11 @@ class DifferenceTable:
         self._replace_marks(peer, {name: bits for name, bits in marks.items() if bits})
         return sorted(name for name, bits in marks.items() if bits != before.get(name))
 
+    def has_shared(self, peer: bytes, journal: str) -> bool:
+        """Return whether `peer` has ever synced `journal` with this node, or has marks for it."""
+        sql = "SELECT 1 FROM journal_peers WHERE journal = ? AND peer = ?"
+        return journal in self.marks_of(peer) or bool(self._db.value(sql, (journal, peer)))
+
     def cut_off_marks(self, upstream: bytes | None, journal: str) -> Mark:
         """Return why the branch below `upstream` is cut off, or no mark if it is not."""
         sql = "SELECT marks FROM peer_marks WHERE peer = ? AND journal = ?"

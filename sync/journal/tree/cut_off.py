@@ -25,7 +25,12 @@ class CutOffBranches:
     def note_names(self, link: JournalLink, message: Names) -> list[str]:
         """Store what the peer's `Names` shows, and return the journals in which that changed."""
         followed = {name for name in link.mine if self.trees.links(name).upstream == link.peer}
-        ended = followed.difference(message.names)
+        # The peer of a handover is the upstream before it has accepted the journal.
+        ended = {
+            name
+            for name in followed.difference(message.names)
+            if self.table.has_shared(link.peer, name)
+        }
         above = followed.intersection(message.cut_off)
         return self.table.keep_cut_off(link.peer, ended=ended, above=above)
 

@@ -1,5 +1,7 @@
 """A handover says that the new top has everything only if it has, and needs both owners."""
 
+from contextlib import suppress
+
 import pytest
 import trio
 
@@ -7,6 +9,8 @@ from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.features.invite import journal_rights
 from akshi_mesh.features.journal import operations as journals
 from identity.trust import Right
+from identity.trust_entries import RemovalState, UpstreamRemoval
+from sync.journal.terms import Mark
 from sync.journal.view import JournalView
 from tests.akshi_mesh.features.files.linked_nodes import (
     JOURNAL,
@@ -138,3 +142,68 @@ async def test_only_the_top_hands_over_and_only_into_an_unused_name(tmp_path):
             await south.node.call(journals.accept, JOURNAL)
         assert Right("eraser", JOURNAL) not in south.node.trust.store.get(north.key).rights
         assert not south.node.mesh.journals.peers.may_sync(north.key, JOURNAL)
+
+
+async def test_pending_handover_cuts_no_branch_off(tmp_path):
+    async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
+        await districts(north, south, n1)
+        await hand_over(north, south)
+        await south.node.call(journals.share, "news", "north")  # so that it sends its names again
+        await until(lambda: north.node.journal.open_offers(south.key))
+        assert north.node.journal.read_notices(JOURNAL) == []
+
+
+async def test_handover_to_a_release_that_cannot_take_it_changes_nothing(tmp_path, monkeypatch):
+    async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
+        await districts(north, south, n1)
+        monkeypatch.setattr(north.node.mesh.support, "release_of", lambda _peer: "0.12.0")
+        with pytest.raises(Denied, match=r"0\.12"):
+            await north.node.call(journals.hand_over, [JOURNAL], "south")
+        assert north.node.trust.store.upstream_of(JOURNAL) is None
+
+
+async def test_handover_waits_for_the_decision_about_a_thiefs_edits(tmp_path):
+    async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
+        await districts(north, south, n1)
+        trust = north.node.trust
+        removal = UpstreamRemoval(
+            south.key, 0, "ab" * 16 + ":0", ("stock",), RemovalState.SUSPENDED
+        )
+        trust.replace(trust.store.with_removals({n1.key: removal}))
+        with pytest.raises(Denied, match="thief"):
+            await north.node.call(journals.hand_over, [JOURNAL], "south")
+        trust.reinstate("n1")
+        await hand_over(north, south)
+
+
+async def test_reader_does_not_become_a_writer_by_handing_a_journal_over(tmp_path):
+    async with nodes(tmp_path, north="", south="") as (north, south):
+        await join(north, south, invite={"allow": []})
+        await south.node.call(journals.append, JOURNAL, "south's own")
+        south.node.journal.sharing.share(JOURNAL, "north", read_only=True, leads=False)
+        await until(lambda: north.node.journal.open_offers(south.key))
+        await north.node.call(journals.accept, JOURNAL)
+        await shows(north, 1, JOURNAL)
+        north.node.trust.add("south", allow=[f"upstream:{JOURNAL}"])
+        await until(lambda: Mark.UPSTREAM in south.node.journal.positions.marks(JOURNAL, north.key))
+        with suppress(NotFound):
+            await south.node.call(journals.accept, JOURNAL, peer="north")
+        assert not south.node.mesh.journals.peers.may_write(north.key, JOURNAL)
+        assert Right("eraser", JOURNAL) not in south.node.trust.store.get(north.key).rights
+
+
+async def test_new_top_that_shares_again_is_the_top_again(tmp_path):
+    async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
+        await join(n1, north, invite=PRIVATE)
+        await join(south, north, invite={"allow": []})  # so the new top has not invited the old one
+        await n1.node.call(journals.append, JOURNAL, "before")
+        await shows(north, 1, JOURNAL)
+        await hand_over(north, south)
+        await south.node.call(journals.accept, JOURNAL)
+        await until_missing(north, "")
+        await south.node.call(journals.unshare, JOURNAL, "north")
+        await until(lambda: north.node.journal.read_notices(JOURNAL))
+        await n1.node.call(journals.append, JOURNAL, "meanwhile")
+        await south.node.call(journals.share, JOURNAL, "north")
+        assert south.node.trust.store.downstreams_of(JOURNAL)
+        await shows(south, 2, JOURNAL)
