@@ -236,8 +236,9 @@ def _permissions_of_agents(session: Session) -> Iterator[HeldAccess]:
         deny = partial(session.call, agent_operations.deny, agent.name)
         for right in sorted(rights_of(agent)):
             yield HeldAccess(f"agent:{agent.name}:{right}", "", partial(deny, [right], exact=True))
-        policies = [*agent.approval.values(), *filter(None, [agent.labels])]
-        for rule in sorted({rule for policy in policies for rule in policy.allow}):
+        rules = {rule for policy in agent.approval.values() for rule in policy.allow}
+        rules.update(agent.labels.allow if agent.labels else ())
+        for rule in sorted(rules):
             remove = partial(delete_rule, session, agent.name, rule)
             yield HeldAccess(f"rule:{agent.name}:{rule}", "needs no approval", remove)
         if agent.spend is not None:

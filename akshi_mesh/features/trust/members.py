@@ -100,7 +100,6 @@ class MemberBook:
     me: Callable[[], bytes]
     network: Callable[[], str]
     note: Callable[[str, bytes, Facts], None]
-    is_held: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
         self._cache: dict[bytes, KnownMember | None] = {}
@@ -108,6 +107,7 @@ class MemberBook:
         self._counts: dict[bytes, int] = {}  # rows, by fleet
         self._swept_ms = self.trust.now_ms()
         self._next_end_ms: float | None = None  # None: not looked up
+        self.is_held: Callable[[], bool] = lambda: False
         self.on_change: list[Callable[[Sequence[bytes]], None]] = []
         self.on_list: list[Callable[[RevocationList], None]] = []
 
