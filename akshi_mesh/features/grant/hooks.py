@@ -45,4 +45,4 @@ def _end_all(database: Database, tables: frozenset[str]) -> str:
     refuse_unlisted(database)
     if not database.rows("DELETE FROM grants WHERE side = 'given' RETURNING 1"):
         return ""
-    return "the grants that this node gave have ended; to give one again: akshi-node grant make"
+    return "all given grants have ended; to renew one: akshi-node grant make DID --allow a2a:AGENT"
