@@ -33,8 +33,6 @@ class KnownMember(NamedTuple):
 class Members(Protocol):
     """The fleet memberships that a node stores. Implemented in `features/trust/members.py`."""
 
-    is_held: Callable[[], bool]  # while it returns True, all memberships count as expired
-
     @property
     def own(self) -> Membership | None:
         """This node's own fleet membership, even if it has expired or was revoked."""

@@ -23,8 +23,6 @@ def attach(node: NodeContext, supervisor: Supervisor) -> None:
     """Call this before the node's services start."""
     if node.hold.holds(AccessKind.PEERS):
         node.links.shut("this node is on hold, and links with no peer", hint=CONFIRM)
-    elif node.hold.holds(AccessKind.MEMBERS):
-        node.trust.members.is_held = partial(node.hold.holds, AccessKind.MEMBERS)
     if node.hold.current is not None:
         node.runs.append(partial(_resume_when_lifted, node, supervisor))
 

@@ -556,6 +556,8 @@ def build(node: NodeContext, grants: Grants, *, withdraw: Callable[[bytes], bool
 
     It only records trust changes. `TrustEffects` applies them to connections and tasks.
     """
+    from akshi_mesh.storage.hold import AccessKind  # commands on a stopped node do not need it
+
     service = TrustService(
         node.home.path,
         now_ms=wall_ms,
@@ -571,6 +573,8 @@ def build(node: NodeContext, grants: Grants, *, withdraw: Callable[[bytes], bool
     service.reserve = node.reserve
     service.lift_hold = partial(_lift_hold, node)
     service.members = _book(node, service, network=lambda: node.network)
+    if not node.hold.holds(AccessKind.PEERS):  # that shuts the links, and ends no member's task
+        service.members.is_held = partial(node.hold.holds, AccessKind.MEMBERS)
     service.before_write(partial(_withdraw_of_removed, node, grants.withdraw_key))
     service.before_write(noting(node.audit))
     service.before_write(partial(former_peers.note_changes, node.database))
