@@ -72,6 +72,7 @@ from sync.journal.terms import JournalNode, LinkTerms
 from sync.journal.transfer import EntryTransfer
 from sync.journal.tree.cut_off import CutOffBranches
 from sync.journal.tree.removal import Removal
+from sync.journal.tree.rulings import MoveConsent, Naming
 from sync.journal.tree.trees import JournalTrees
 from sync.journal.wants import Wants
 from sync.journal.writer import JournalWriter
@@ -337,6 +338,12 @@ class JournalEngine(JournalWriter):
         self.trees.adopt(check_name(journal), places)
         return self._after_trees()
 
+    def allow_move(self, journal: str, consent: Sequence[MoveConsent], now: Moment) -> list[Effect]:
+        """Sign for the owner what `MovePlanner.consent` has returned."""
+        self._now = now
+        self.trees.allow_move(journal, consent)
+        return self._after_trees()
+
     def destroy_hidden(
         self, journal: str, places: Iterable[EntryPlace], now: Moment
     ) -> list[Effect]:
@@ -345,9 +352,10 @@ class JournalEngine(JournalWriter):
         self.trees.destroy_hidden(check_name(journal), places)
         return self._after_trees()
 
-    def _sign_rulings(self, journal: str, texts: Sequence[str]) -> list[EntryPlace]:
+    def _sign_rulings(self, journal: str, texts: Sequence[str | Naming]) -> list[EntryPlace]:
         for text in texts:
-            self._sign_erasure(journal, "", text)
+            terms = text.terms if isinstance(text, Naming) else None
+            self._sign_erasure(journal, "", str(text), originator=str(terms or ""))
         self._signed += self.flush(self._now)
         return self.last_places(journal + ERASURES, self.erasures.me, len(texts))
 
@@ -365,9 +373,9 @@ class JournalEngine(JournalWriter):
         super().rolled_back()
         self._signed.clear()
 
-    def _sign_erasure(self, journal: str, record_id: str, text: str) -> None:
+    def _sign_erasure(self, journal: str, record_id: str, text: str, originator: str = "") -> None:
         nonce = self._random.randbytes(NONCE_BYTES)
-        record = Entry(self.clock.tick(self._now.wall_ms), nonce, "", record_id, text)
+        record = Entry(self.clock.tick(self._now.wall_ms), nonce, originator, record_id, text)
         self.store.pending.append(journal + ERASURES, self.erasures.me, record)
         self.may_have_unsealed = True
         self.patches.is_due |= bool(record_id)

@@ -555,6 +555,16 @@ def _workflows(database: Database) -> None:
         )
 
 
+def _tree_moves(database: Database) -> None:
+    """Format 40: read again what release 0.12 took for malformed rulings, such as a move."""
+    if _columns(database, "tree_rulings"):
+        malformed = "FROM tree_rulings WHERE kind = 'malformed'"
+        database.execute(
+            f"UPDATE tree_logs SET read = 0, is_due = true WHERE log IN (SELECT log {malformed})"  # noqa: S608
+        )
+        database.execute(f"DELETE {malformed}")
+
+
 def mark_unlabeled_home(database: Database) -> None:
     """Mark the home for `akshi_mesh/upgrade/labels.py`."""
     database.execute(KEPT_DEFAULTS)
@@ -622,6 +632,7 @@ STEPS: Final[tuple[Callable[[Database], None], ...]] = (
     _stopped_agents,
     _safe_defaults,
     _workflows,
+    _tree_moves,
 )
 FORMAT: Final = len(STEPS)
 OLD_HOME_FORMAT_MAX: Final = STEPS.index(mark_old_home)  # the format of release 0.11

@@ -61,6 +61,16 @@ def test_cut_off_depot_keeps_syncing_with_a_laptop_of_the_previous_release(tmp_p
         wait_for_entries(laptop, "later")
 
 
+def test_a_depot_of_the_previous_release_stops_a_move(tmp_path):
+    hq, laptop = (record.new_node(tmp_path / name, None) for name in ("hq", "laptop"))
+    depot = record.new_node(tmp_path / "depot", OF_0_12)
+    with ExitStack() as stack:
+        start_tree(stack, hq, laptop, depot)
+        move = ("trust", "move", "laptop", "--to", "depot")
+        wait_for(lambda: "depot runs release 0.12" in hq.run(*move).stderr)
+        assert "malformed" not in depot.command("status")
+
+
 @pytest.mark.job("releases_extended")
 def test_rulings_that_release_0_11_stored_apply_once_its_link_is_converted(tmp_path):
     hq, laptop = (record.new_node(tmp_path / name, OF_0_12) for name in ("hq", "laptop"))

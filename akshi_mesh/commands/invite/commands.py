@@ -88,6 +88,11 @@ Anywhere = Annotated[
 OwnRelay = Annotated[
     str | None, Option(metavar="URL", help="Like --anywhere, with your own relay: iroh://HOST.")
 ]
+Budget = Annotated[str | None, budget_option("Daily budget for the node's tasks, such as 2.00EUR.")]
+Moved = Annotated[
+    str | None, Option(metavar="WHO", help="Move this node of a tree here; see `trust move`.")
+]
+Move = Annotated[bool, Option("--move", help="Leave the present upstream for the inviter.")]
 Yes = Annotated[bool, Option("--yes", help="Agree to the relay without a prompt.")]
 
 
@@ -107,10 +112,7 @@ def invite(
     allow: AllowOption = None,
     cap: CapOption = None,
     own_device: OwnDevice = False,
-    spend: Annotated[
-        str | None,
-        budget_option("Daily budget for the node's tasks, such as 2.00EUR."),
-    ] = None,
+    spend: Budget = None,
     address: Addresses = None,
     expires: Annotated[
         str, Option(metavar="TIME", help="When the invitation expires, at most 7 days from now.")
@@ -125,6 +127,7 @@ def invite(
     read_only: ReadOnly = None,
     all_writers: RelaysWriters = False,
     equal: Equal = False,
+    move: Moved = None,
     inherit: Annotated[bool, INHERIT] = False,
 ) -> None:
     """Print a single-use invitation. After a join, both nodes trust each other.
@@ -156,6 +159,7 @@ def invite(
         all_writers=all_writers,
         equal=equal,
         inherit=inherit,
+        move=move,
     )
     if lan or (own_device and not session.as_json and any(map(_is_on_lan, made.addresses))):
         offer_lan(session, is_agreed=lan)
@@ -164,7 +168,7 @@ def invite(
         return
     _print_ways(made)
     needs.note_missing(name, cap or (), spend)
-    _print_usage(made)
+    _print_usage(made, is_move=bool(move))
 
 
 def print_device_invitation(session: Session, made: operations.NewInvitation) -> None:
@@ -177,9 +181,10 @@ def print_device_invitation(session: Session, made: operations.NewInvitation) ->
         _print_usage(made)
 
 
-def _print_usage(made: operations.NewInvitation) -> None:
+def _print_usage(made: operations.NewInvitation, *, is_move: bool = False) -> None:
     output.note(f"works once, until {human.when(made.until_ms)}")
-    output.hint(f"copy the invitation; {run_on('the other machine')} akshi-node join")
+    typed = "akshi-node join --move" if is_move else "akshi-node join"
+    output.hint(f"copy the invitation; {run_on('the other machine')} {typed}")
 
 
 def _print_ways(made: operations.NewInvitation, *, is_for_device: bool = False) -> None:
@@ -250,6 +255,7 @@ def join(
     keep_erased: KeepErased = False,
     equal: Equal = False,
     own_writers: OwnWriters = False,
+    move: Move = False,
     inherit: Annotated[bool, INHERIT] = False,
 ) -> None:
     """Join your devices, a node or a fleet with an invitation.
@@ -264,6 +270,7 @@ def join(
     line = _read_invitation(typed)
     for_journals = {"--allow-erase": allow_erase, "--files": files, "--own-writers": own_writers}
     for_journals["--keep-erased"] = keep_erased
+    for_journals["--move"] = move
     _check_kind(line, reachable=reachable, flags=[key for key, on in for_journals.items() if on])
     if bare_code(line).startswith(LINE_PREFIX):
         from akshi_mesh.commands.fleet.commands import join as join_fleet
@@ -289,6 +296,7 @@ def join(
         )
     options = {"all_writers": all_writers, "files": files, "inherit": inherit, "equal": equal}
     options |= {"allow_erase": allow_erase, "keep_erased": keep_erased, "own_writers": own_writers}
+    options["move"] = move
     _join_node(session, line, name=name, direct=direct, anywhere=anywhere, lan=lan, options=options)
 
 

@@ -48,7 +48,7 @@ def print_next_steps(joined: Joined, journals: Sequence[str]) -> None:
         for journal in taken:
             output.hint(f"to sync as equals: akshi-node journal share {journal} --with {inviter}")
     if joined.upstreams:
-        output.note(f"to move for good, join {inviter} from a new home")
+        output.note(f"to move for good, ask {inviter} for an invitation from `invite --move`")
 
 
 def _names(journals: Sequence[str]) -> str:

@@ -70,7 +70,7 @@ def register(app: CommandGroup) -> None:
     app.headings = {
         "Entries": "append read save follow search list writers erase",
         "Sharing": "share accept hand-over unshare wait-synced",
-        "Maintenance": "verify refetch acknowledge proof remove",
+        "Maintenance": "verify refetch acknowledge take-over proof remove",
     }
     command(app, "append")(append)
     command(app, "wait-synced")(wait_synced)
@@ -87,6 +87,7 @@ def register(app: CommandGroup) -> None:
     command(app, "hand-over")(hand_over)
     operation_command(app, operations.decline, lambda done: output.print_lines(done["note"]))
     operation_command(app, operations.unshare, lambda done: output.print_lines(done["note"]))
+    operation_command(app, operations.take_over, lambda done: output.print_lines(done["note"]))
     command(app, "refetch")(refetch)
     command(app, "acknowledge")(acknowledge)
     command(app, "proof")(proof)

@@ -62,6 +62,11 @@ def _preview(plan: WriterRemoval, *, is_entry: bool) -> Iterator[str]:
         undone.journal for undone in plan.journals if undone.is_everything and undone.entries
     ]:
         yield f"this precedes the first arrival, so all its entries in {_listed(journals)} go"
+    if journals := [undone.journal for undone in plan.journals if undone.spares_earlier]:
+        yield (
+            f"what it wrote to {_listed(journals)} before it moved here stays; to undo that too, "
+            "repeat this on a node above both of its inviters"
+        )
     local = datetime.datetime.fromtimestamp(plan.after_ms // 1000, datetime.UTC).astimezone()
     when = f"that entry, dated {local}" if is_entry else str(local)
     yield f"to undo: what {plan.name} ({plan.did}) sent after {when}"

@@ -20,6 +20,7 @@ from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.trust import operations
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.presentation import human
+from sandbox.formats.hints import run_on
 
 REVOCATION_BYTES_MAX = 64 * 1024
 
@@ -31,8 +32,34 @@ def register(app: click.Group) -> None:
     command(app, "show")(show)
     command(app, "remove")(remove)
     command(app, "confirm")(confirm)
+    command(app, "move")(move_node)
     command(app, "revoked")(revoked)
     derived_command(app, operations.accept_fork, _show_accepted)
+
+
+def move_node(
+    session: Session,
+    who: Annotated[str, Argument("WHO", help="Name, path or DID of the node that moves.")],
+    *,
+    to: Annotated[str, Option(metavar="NODE", help="Its new inviter, or self.")],
+) -> None:
+    """Let a node of a tree move to another inviter.
+
+    Run this on its present inviter, or on a node above both. Nothing changes until the new inviter
+    runs `invite --move`, and the node runs `join --move`.
+
+    Example: akshi-node trust move north/n2 --to south
+    """
+    from akshi_mesh.features.journal.operations import allow_move
+
+    move = session.call(allow_move, who, to=to)
+    session.answer(move, text=f"{move.name} may move to {move.to} in {', '.join(move.journals)}")
+    words = ["akshi-node", "invite", "--move", move.did, "--name", "NAME"]
+    for journal in move.journals:
+        is_reader = journal in move.read_only
+        words += ["--read-only", journal] if is_reader else ["--allow", f"journal:{journal}"]
+    place = "" if move.to == "self" else f"{run_on(move.to)} "
+    output.hint(place + shlex.join(words))
 
 
 def _show_added(session: Session, trusted: operations.TrustedInfo, given: Given) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 
 if TYPE_CHECKING:
@@ -169,8 +169,30 @@ class FilesProvider(Protocol):
         """Return the entries whose files were attached here, and that `peer` has yet to fetch."""
 
 
+class MoveProvider(Protocol):
+    """The steps of a move in a tree that `invite` and `join` take. A check raises Denied."""
+
+    def find(self, who: str) -> bytes:
+        """Return the key of the node with this name, path or DID, or raise NotFound."""
+
+    async def wait_for_consent(self, who: str, journals: Sequence[str]) -> None:
+        """Give the consent to a move here a few seconds to arrive."""
+
+    def check_arrival(self, node: bytes, may_write: Mapping[str, bool]) -> list[str]:
+        """Return the journals in which `node` moves here, if it gets those in `may_write`."""
+
+    def check_departure(self, new: bytes, journals: Sequence[str]) -> None:
+        """Check that this node may follow `new` in `journals`."""
+
+    def depart(self, new: bytes, journals: Sequence[str]) -> list[str]:
+        """Leave the upstream of `journals`. Return a note for each journal that stays behind."""
+
+
 class JournalProvider(Protocol):
     encoder: Encoder | None
+
+    @property
+    def moves(self) -> MoveProvider: ...
 
     def has_used_records(self, journal: str) -> bool: ...
 

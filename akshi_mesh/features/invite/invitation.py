@@ -23,7 +23,8 @@ WAYS_MAX: Final = 3  # applies separately to brokers and to relaying peers
 RIGHTS_MAX: Final = 16
 BYTES_MAX: Final = 1_024  # a QR code holds twice as much
 NETWORK_LENGTH_MAX: Final = 64
-VERSION_MAX: Final = 3
+VERSION_MAX: Final = 4
+VERSION_WITHOUT_MOVE: Final = 3  # which release 0.12 reads
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +36,9 @@ class Invitation(Record):
         brokers: brokers through which the inviting node can also be reached.
         neighbours: peers that can relay to the inviting node; only set if it has no address or
             broker.
-        version: the format version. A new invitation has `VERSION_MAX`.
+        version: the format version. Only a move needs `VERSION_MAX`.
         group: the ID of the device group that the joining node is invited to, or empty.
+        moves: the journals in which the joining node leaves its upstream for the inviter.
     """
 
     BYTES_MAX: ClassVar = BYTES_MAX
@@ -50,6 +52,7 @@ class Invitation(Record):
     neighbours: Annotated[tuple[Did, ...], 7, Length(0, WAYS_MAX), OPTIONAL] = ()
     version: Annotated[int, 8, OPTIONAL] = 1
     group: Annotated[bytes, 9, Length(KEY_BYTES), OPTIONAL] = b""
+    moves: Annotated[tuple[str, ...], 10, Length(0, RIGHTS_MAX), OPTIONAL] = ()
 
     def __post_init__(self) -> None:
         if not (self.addresses or self.brokers or self.neighbours):
@@ -61,6 +64,8 @@ class Invitation(Record):
                 f"the invitation was created by a later release (format {self.version})",
                 hint="install a newer release on this machine",
             )
+        if not {right.glob for right in self.rights if right.act == "journal"} >= {*self.moves}:
+            raise _invalid_invitation("it moves a journal that it does not share")
 
     @property
     def command(self) -> str:

@@ -72,6 +72,12 @@ def invited_rights(
     return InvitedRights(tuple(sorted(shown)), tuple(sorted(granted)))
 
 
+def write_access(granted: Collection[Right]) -> dict[str, bool]:
+    """Map each journal in which `granted` offers a position to whether it allows writing."""
+    journals = sorted(right.glob for right in granted if right.act == "downstream")
+    return {name: any(right.covers("journal", name) for right in granted) for name in journals}
+
+
 def without_old_positions(rights: Iterable[Right], known: Trusted | None) -> list[Right]:
     """Drop `downstream:` for the journals that a trusted node already has, in any position."""
     acts = (*JOURNAL_ACTS, "upstream")

@@ -101,6 +101,7 @@ async def make(
     all_writers: bool = False,
     equal: bool = False,
     inherit: bool = False,
+    move: str | None = None,
 ) -> NewInvitation:
     """Create a single-use invitation that grants these permissions.
 
@@ -108,9 +109,13 @@ async def make(
     of the device group that it is asked to join; see `devices_add`. The node may only read the
     journals in `read_only`. With `all_writers`, it may relay anyone's entries in those in `allow`.
     It follows this node in each journal that is new to it, unless `equal` is set. With `inherit`,
-    it gets the rules that name a removed peer `name`.
+    it gets the rules that name a removed peer `name`. With `move`, only that node of a tree can use
+    the invitation, and it leaves its upstream for this node; see `journal_allow_move`.
     """
     await invite.wait_for_new_brokers()
+    if move:
+        named = [*read_only, *(right.removeprefix("journal:") for right in allow)]
+        await invite.providers.journal.moves.wait_for_consent(move, named)
     return invite.make(
         name=name,
         allow=allow,
@@ -125,6 +130,7 @@ async def make(
         all_writers=all_writers,
         equal=equal,
         inherit=inherit,
+        move=move,
     )
 
 
@@ -151,6 +157,7 @@ async def join(
     equal: bool = False,
     own_writers: bool = False,
     inherit: bool = False,
+    move: bool = False,
 ) -> Joined:
     """Join the node that created the invitation `line`, so that both trust each other.
 
@@ -160,7 +167,8 @@ async def join(
     `files` becomes the setting of those journals, and `allow_erase` gives the inviter `eraser:`.
     The inviter becomes the upstream of each new journal, unless either side sets `equal`, and gets
     `destroyer:` for it, unless `keep_erased` is set. With `own_writers`, this node does not store
-    the entries of the tree's other nodes.
+    the entries of the tree's other nodes. `move` is the consent to an invitation that moves this
+    node.
     """
     return await invite.join(
         line,
@@ -175,6 +183,7 @@ async def join(
         equal=equal,
         own_writers=own_writers,
         inherit=inherit,
+        move=move,
     )
 
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 import structlog
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
+from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotFound, PeerSilent
 from akshi_mesh.context.providers import Providers
 from akshi_mesh.context.providers.owner import GroupJoined
 from akshi_mesh.context.trusted_nodes import TrustedNodes
@@ -26,6 +26,7 @@ from akshi_mesh.features.invite.invitation import (
     ADDRESSES_MAX,
     RIGHTS_MAX,
     VERSION_MAX,
+    VERSION_WITHOUT_MOVE,
     WAYS_MAX,
     Invitation,
 )
@@ -35,6 +36,7 @@ from akshi_mesh.features.invite.journal_rights import (
     LearnedRights,
     invited_rights,
     without_old_positions,
+    write_access,
 )
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined, NewInvitation
 from akshi_mesh.process.disk_reserve import DiskReserve
@@ -79,6 +81,7 @@ PREFIX_DIGITS_MIN: Final = 4
 TO_AGREE: Final = "to review what the relay can see and agree to it: akshi-node join"
 APPROVES: Final = "approves"  # stored among the capabilities of an own-device invitation
 EQUAL: Final = "equal"  # likewise, on the side that passed --equal
+MOVES: Final = "moves "  # likewise, followed by the key in hex of the only node that may use it
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,12 +97,17 @@ class _Stored:
     until_ms: int | None
     name: str | None
     rights: str
-    caps: str  # one per line: capabilities, the budget (starts with a digit), APPROVES and EQUAL
+    caps: str  # one per line: capabilities, the budget (starts with a digit), and the marks above
 
     @property
     def capabilities(self) -> list[str]:
-        lines = self.caps.splitlines()
+        lines = [line for line in self.caps.splitlines() if not line.startswith(MOVES)]
         return [line for line in lines if not line[0].isdigit() and line not in (APPROVES, EQUAL)]
+
+    @property
+    def moved(self) -> bytes | None:
+        lines = (line for line in self.caps.splitlines() if line.startswith(MOVES))
+        return next((bytes.fromhex(line.removeprefix(MOVES)) for line in lines), None)
 
     @property
     def approves(self) -> bool:
@@ -203,6 +211,8 @@ class InviteService:
             return "its invitation has expired"
         if self.is_removed(peer):
             return "its key was removed with --undo-after; it needs a new home with a new key"
+        if stored.moved and (why := self._why_not_move(peer, stored)):
+            return why
         if known is not None and stored.peer is None and _would_combine(known, stored):
             return (
                 "it is trusted already, and an agent would get capabilities that neither this trust"
@@ -212,6 +222,17 @@ class InviteService:
             self.trust.check(store.add(peer))
         except IdentityError as refusal:  # such as a revoked key, or a removed device
             return str(refusal)
+        return None
+
+    def _why_not_move(self, peer: bytes, stored: _Stored) -> str | None:
+        if peer != stored.moved:
+            return "its invitation moves another node"
+        if stored.peer is None:  # the tree may have changed since the invitation was made
+            granted = set(map(Right.parse, stored.rights.split()))
+            try:
+                self.providers.journal.moves.check_arrival(peer, write_access(granted))
+            except ControlError as refusal:
+                return str(refusal)
         return None
 
     def take(self, peer: bytes, invitation: bytes) -> None:
@@ -232,7 +253,9 @@ class InviteService:
         name = None if known and known.petname else stored.name
         if name is not None and self.trust.store.by_petname(name) is not None:
             name = None  # another node has taken the name since
-        rights = without_old_positions(map(Right.parse, stored.rights.split()), known)
+        rights = without_old_positions(
+            map(Right.parse, stored.rights.split()), None if stored.moved else known
+        )
         try:
             if stored.peer is None:
                 self._note("invitation-used", peer, invitation)
@@ -288,6 +311,7 @@ class InviteService:
         all_writers: bool = False,
         equal: bool = False,
         inherit: bool = False,
+        move: str | None = None,
     ) -> NewInvitation:
         """Create an invitation, storing only its public key.
 
@@ -311,6 +335,7 @@ class InviteService:
                 f"an invitation can have at most {RIGHTS_MAX} permissions and "
                 f"{ADDRESSES_MAX} addresses"
             )
+        moved, moves = self._plan_move(move, granted, is_equal=equal) if move else ("", ())
         scope = read_scope(caps, spend, self.trust.store)
         group_id = Did.parse(group).public_key if group else b""
         secret = self.draw(INVITATION_SECRET_BYTES)
@@ -320,21 +345,25 @@ class InviteService:
             self.trust.refuse_inherited_rules(name)
         self._make_room(now_ms)
         self._note("invitation-made", None, key, rights=granted)
-        given = filter(None, (*scope.caps, scope.spend, approves and APPROVES, equal and EQUAL))
-        self._keep(
-            _Stored(
-                key,
-                peer=None,
-                used_ms=None,
-                until_ms=until_ms,
-                name=name,
-                rights=" ".join(map(str, granted)),
-                caps="\n".join(sorted(map(str, given))),
-            )
+        given = filter(
+            None, (*scope.caps, scope.spend, approves and APPROVES, equal and EQUAL, moved)
         )
+        lines = "\n".join(sorted(map(str, given)))
+        self._keep(_Stored(key, None, None, until_ms, name, " ".join(map(str, granted)), lines))
         invitation = Invitation(self.me, secret, self.network, at, rights, brokers, neighbours)
-        invitation = replace(invitation, version=VERSION_MAX, group=group_id)
+        version = VERSION_MAX if moves else VERSION_WITHOUT_MOVE
+        invitation = replace(invitation, version=version, group=group_id, moves=moves)
         return self._describe(invitation, key, until_ms)
+
+    def _plan_move(
+        self, who: str, granted: Sequence[Right], *, is_equal: bool
+    ) -> tuple[str, tuple[str, ...]]:
+        """Return the line that ties an invitation to `who`, and the journals in which it moves."""
+        if is_equal:
+            raise BadRequest("--move contradicts --equal and --own-device", hint="pass only one")
+        moves = self.providers.journal.moves
+        node = moves.find(who)
+        return MOVES + node.hex(), tuple(moves.check_arrival(node, write_access(granted)))
 
     def _describe(self, invitation: Invitation, key: bytes, until_ms: int) -> NewInvitation:
         brokers = invitation.brokers
@@ -390,6 +419,7 @@ class InviteService:
         equal: bool = False,
         own_writers: bool = False,
         inherit: bool = False,
+        move: bool = False,
     ) -> Joined:
         """Use the invitation `line` to pair with the node that created it, and trust that node.
 
@@ -407,14 +437,13 @@ class InviteService:
         peer = invitation.inviter
         store = self.trust.store
         known = store.get(peer)
-        shared = known.rights if known else frozenset()
+        self._check_move(invitation, is_agreed=move, is_equal=equal)
         exact = _exact_journals(invitation, own_writers=own_writers, all_writers=all_writers)
         if allow_erase and keep_erased:
             raise BadRequest(
                 "--allow-erase contradicts --keep-erased", hint="pass only one of them"
             )
-        journals = [right for right in exact if right in shared or self.may_share(right.glob)]
-        new = [right.glob for right in journals if right not in shared]
+        journals, new = self._journals_to_share(invitation, exact)
         choices = JoinChoices(new, equal or bool(invitation.group), own_writers, keep_erased)
         journals += _extra_rights("writers", exact, "accept all writers") if all_writers else ()
         journals += _extra_rights("eraser", exact, "allow erasing") if allow_erase else ()
@@ -449,6 +478,35 @@ class InviteService:
             membership=joined.message,
             notes=(*learned.notes, *joined.notes),
         )
+
+    def _check_move(self, invitation: Invitation, *, is_agreed: bool, is_equal: bool) -> None:
+        peer = invitation.inviter
+        if not invitation.moves:
+            if is_agreed:
+                raise BadRequest("--move needs an invitation from `invite --move`")
+            return
+        if not is_agreed or is_equal:
+            journals = ", ".join(map(repr, invitation.moves))
+            why = f"this invitation moves the node to another upstream in {journals}"
+            raise Denied(why, hint="if you want that: akshi-node join --move")
+        if self._rows("WHERE peer = ?", peer) and self.side_of(peer) != "above":
+            why = "could not move: an earlier invitation made the inviter an equal or a downstream"
+            raise Denied(why, hint=f"akshi-node trust remove {Did(peer)}")
+        self.providers.journal.moves.check_departure(peer, invitation.moves)
+
+    def _journals_to_share(
+        self, invitation: Invitation, exact: Sequence[Right]
+    ) -> tuple[list[Right], list[str]]:
+        """Return the inviter's permissions, and the journals whose terms this node has to adopt."""
+        known = self.trust.store.get(invitation.inviter)
+        shared = known.rights if known else frozenset()
+        new = [
+            right.glob
+            for right in exact
+            if right.glob in invitation.moves
+            or (right not in shared and self.may_share(right.glob))
+        ]
+        return [right for right in exact if right in shared or right.glob in new], new
 
     def _withdraw_consent(self, peer: bytes, journals: Sequence[Right]) -> None:
         """Apply `--keep-erased` to an earlier join, whose output told the owner of that option."""
@@ -490,6 +548,9 @@ class InviteService:
         peer = invitation.inviter
         key = invitation_key(invitation.secret).public_key
         self._note("invitation-joined", peer, key)
+        left_behind = []
+        if invitation.moves:
+            left_behind = self.providers.journal.moves.depart(peer, invitation.moves)
         if self.joined_journals and not self._rows("WHERE id = ?", key):
             self.joined_journals.note_first_use(key, choices)
         shown = tuple(map(str, invitation.rights))
@@ -502,7 +563,7 @@ class InviteService:
         learned = await self.joined_journals.settle(peer, key, invitation.rights)
         if learned.may != shown and self._rows("WHERE id = ?", key):  # unless it was just undone
             self._keep(replace(row, rights=" ".join(learned.may)))
-        return learned
+        return learned._replace(notes=(*learned.notes, *left_behind))
 
     def _without_consent(self, urls: Sequence[BrokerUrl]) -> tuple[BrokerUrl, ...]:
         """Return the iroh relays in `urls` that are not configured yet."""
@@ -576,6 +637,8 @@ class InviteService:
             why = "it has expired, was withdrawn, or was already used"
             if any(right.act == "journal" for right in invitation.rights):
                 why += "; or this node was removed with --undo-after, and needs a new key"
+            if invitation.moves:
+                why += "; or it moves another node"
             if invitation.group:
                 why += "; or this node was removed from the device group, and needs a new key"
             raise Denied(

@@ -174,8 +174,15 @@ class JournalEraser:
                     hint=f"write a correction, delete the record, or ask {above} to erase it",
                 )
             if is_signed and not target.everywhere:
-                log = self._engine.erasures.locate(journal, EntryPlace.parse(target.place))
-                if not trees.is_below(journal, self._engine.store.authors.node_of(log.name.author)):
+                place = EntryPlace.parse(target.place)
+                log = self._engine.erasures.locate(journal, place)
+                node = self._engine.store.authors.node_of(log.name.author)
+                if trees.precedes_move(journal, node, place):
+                    raise Denied(
+                        f"nothing was erased: the author wrote {target.place} before it moved here",
+                        hint=f"ask {above} to erase it",
+                    )
+                if not trees.is_below(journal, node):
                     raise Denied(
                         f"nothing was erased: the author of {target.place} is not below this node",
                         hint=f"ask {above} to erase it",

@@ -78,6 +78,7 @@ from akshi_mesh.features.journal.api.removal import (
     remove_writer,
 )
 from akshi_mesh.features.journal.api.sharing import (
+    AllowedMove,
     Devices,
     DroppedJournal,
     JournalOffer,
@@ -85,12 +86,14 @@ from akshi_mesh.features.journal.api.sharing import (
     With,
     accept,
     acknowledge,
+    allow_move,
     backlogs,
     decline,
     drop,
     list_,
     offers,
     share,
+    take_over,
     unshare,
 )
 from akshi_mesh.features.journal.api.writing import (
@@ -113,6 +116,7 @@ __all__ = [
     "REVIEWED_MAX",
     "UNINDEXED",
     "WRITERS_MAX",
+    "AllowedMove",
     "AppendedEntries",
     "AppendedEntry",
     "ArrivalPage",
@@ -145,6 +149,7 @@ __all__ = [
     "WriterRemoval",
     "accept",
     "acknowledge",
+    "allow_move",
     "append",
     "append_batch",
     "approve_erasures",
@@ -177,6 +182,7 @@ __all__ = [
     "reviewed",
     "search",
     "share",
+    "take_over",
     "unshare",
     "verify",
     "wait_synced",

@@ -65,6 +65,13 @@ class TreePositions:
         if entry is None:
             return
         name = shlex.quote(self.trust.name_of(peer))
+        trees = self.mesh.journals.trees
+        for journal in sorted(right.glob for right in entry.rights if right.act == "downstream"):
+            if peer in trees.state(journal).departed:
+                new = self._name_of(trees.view.inviter_of(journal, peer) or peer)
+                remove = f"akshi-node trust remove {name}"
+                yield f"has moved to {new}; to end the journals that stayed behind: {remove}"
+                break
         for right in sorted(entry.rights):
             journal = right.glob
             if right.act not in JOURNAL_ACTS or "*" in journal:

@@ -4,6 +4,8 @@ A peer marks each journal in which it refuses this node's entries, and the engin
 (docs/spec/tallies.md). A mark is only the peer's claim. It therefore stops a plain append only if
 this node's owner accepted the journal as read-only: otherwise a stolen hub could stop its stations
 from recording. An upstream's mark also stops patches and erasures, whenever it was set.
+
+What the owner accepted from an upstream outlasts that link, so that leaving a tree makes no writer.
 """
 
 import shlex
@@ -67,12 +69,31 @@ class ReadOnlyJournals:
     def check_write(self, journal: str, *, is_patch: bool) -> None:
         """Raise Denied if this node may only read `journal`."""
         table = self.mesh.journals.store.differences
+        if above := self.mesh.journals.trees.read_only_from(journal):
+            raise self._refusal(f"could not write to {journal!r}", journal, above)
         if not table.peers_marking(journal, Mark.READ_ONLY):
-            return  # every write asks, and for almost all of them this query is the whole cost
+            return  # every write asks, and almost all of them end here
         upstream = self._marking_upstream(journal)
         sharers = upstream or self.sharers(journal)
         if (upstream and is_patch) or not table.accepted_read_only(journal).isdisjoint(sharers):
             raise self._refusal(f"could not write to {journal!r}", journal, sharers)
+
+    def take_over(self, journal: str) -> str:
+        """Allow writing to a journal whose upstream is gone. Return a message, or raise Denied."""
+        from sync.journal.messages import PolicyChanged  # a stopped node does not need it
+
+        trees = self.mesh.journals.trees
+        if upstream := trees.links(journal).upstream:
+            name = self.trust.name_of(upstream)
+            why = f"could not take over {journal!r}: it still follows {name}"
+            raise Denied(why, hint=self.way_to_write(journal, upstream))
+        if not trees.read_only_from(journal):
+            why = f"could not take over {journal[:64]!r}: no former upstream shared it read-only"
+            raise Denied(why, hint="akshi-node journal list")
+        with self.mesh.transaction(fsync=True):
+            trees.end_read_only(journal)
+        self.mesh.handle_journal_event(PolicyChanged())
+        return f"this node is now the top of {journal!r}, and may write to it"
 
     def check_erasure(self, journal: str) -> None:
         """Raise Denied if the upstream of `journal` would not count a new erasure by this node."""
@@ -85,14 +106,33 @@ class ReadOnlyJournals:
         return [peer for peer in marking if peer == upstream]
 
     def _refusal(self, failure: str, journal: str, sharers: Sequence[bytes]) -> Denied:
-        share = f"akshi-node journal share {shlex.quote(journal)} --with {Did(self.mesh.me)}"
-        return Denied(
-            f"{failure}: {self._names(sharers)} shared it read-only",
-            hint=f"to allow writing, {run_on(self.trust.name_of(sharers[0]))} {share}",
-        )
+        why = f"{failure}: {self._names(sharers)} shared it read-only"
+        return Denied(why, hint=self.way_to_write(journal, sharers[0]))
+
+    def way_to_write(self, journal: str, sharer: bytes) -> str:
+        """Return the commands that let this node write, each with the node that must run it."""
+        trees = self.mesh.journals.trees
+        quoted = shlex.quote(journal)
+        take_over = f"akshi-node journal take-over {quoted}"
+        if trees.read_only_from(journal) and not trees.links(journal).upstream:
+            return f"it has no upstream now; to write to this node's own copy: {take_over}"
+        steps = []
+        links: Sequence[tuple[bytes | None, bytes]]
+        links = trees.read_only_links(journal) if trees.is_read_only(journal) else []
+        nearest = (trees.links(journal).upstream or sharer, self.mesh.me)
+        for upstream, node in links or [nearest]:
+            command = f"akshi-node journal share {quoted} --with {Did(node)}"
+            place = run_on(self._name_of(upstream or node))
+            steps.append(f"{place} {command if upstream else take_over}")
+        return f"to allow writing, {'; and '.join(steps)}"
+
+    def _name_of(self, node: bytes) -> str:
+        from akshi_mesh.features.journal.tree_names import name_in_trees  # loads the store
+
+        return name_in_trees(self.mesh.journals.store.database, self.trust.name_of(node), node)
 
     def _names(self, peers: Sequence[bytes]) -> str:
-        names = sorted(map(self.trust.name_of, peers))
+        names = sorted(map(self._name_of, peers))
         if len(names) > NAMED_MAX:
             return f"{names[0]} and {len(names) - 1:,} other peers"
         return " and ".join(names)

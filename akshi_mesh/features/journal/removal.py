@@ -143,6 +143,7 @@ class WriterRemover:
                 is_request=removal.is_request,
                 is_everything=removal.is_before_first_arrival,
                 uses_dates=removal.uses_dates,
+                spares_earlier=removal.spares_earlier,
             )
             for removal in removals
         )

@@ -66,6 +66,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.gaps import JournalGaps
     from akshi_mesh.features.journal.handover import JournalHandover
     from akshi_mesh.features.journal.keepers import Keepers
+    from akshi_mesh.features.journal.moves import NodeMover
     from akshi_mesh.features.journal.positions import TreePositions
     from akshi_mesh.features.journal.removal import WriterRemover
     from akshi_mesh.features.journal.retention import JournalTrimmer
@@ -357,6 +358,12 @@ class JournalService:
         from akshi_mesh.features.journal.handover import JournalHandover  # loads the engines
 
         return JournalHandover(self.sharing)
+
+    @cached_property
+    def moves(self) -> NodeMover:
+        from akshi_mesh.features.journal.moves import NodeMover  # loads the engines
+
+        return NodeMover(self)
 
     @cached_property
     def delivery(self) -> JournalDelivery:

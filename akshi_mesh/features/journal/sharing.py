@@ -121,6 +121,10 @@ class JournalSharing:
             )
         declined.remove(self.database, peer, journal)
         shared = replace(self._shared(journal, peer), read_only=read_only)
+        if leads and not read_only and self.mesh.journals.trees.is_read_only(journal):
+            way = self.read_only.way_to_write(journal, peer)
+            note = f"nobody below this node can write to {journal!r} while it may only read; {way}"
+            return replace(shared, note=note)
         links = self.mesh.journals.trees.links(journal)
         is_equal = peer not in trust.store.downstreams_of(journal)
         if is_equal and links.downstreams and links.upstream is None and not read_only:

@@ -111,13 +111,16 @@ class DifferenceTable:
         sql = "SELECT peer FROM accepted_read_only WHERE journal = ?"
         return {peer for (peer,) in self._db.rows(sql, (journal,))}
 
+    def forget_read_only(self, peer: bytes, journal: str) -> None:
+        sql = "DELETE FROM accepted_read_only WHERE peer = ? AND journal = ?"
+        self._db.execute(sql, (peer, journal))
+
     def end_read_only(self, peer: bytes, offered: Mapping[str, Mark]) -> None:
         """Forget the acceptance of each journal that `peer` now offers for writing."""
         sql = "SELECT journal FROM accepted_read_only WHERE peer = ?"
         for (journal,) in self._db.rows(sql, (peer,)):
             if journal in offered and Mark.READ_ONLY not in offered[journal]:
-                sql = "DELETE FROM accepted_read_only WHERE peer = ? AND journal = ?"
-                self._db.execute(sql, (peer, journal))
+                self.forget_read_only(peer, journal)
 
     def keep_marks(self, peer: bytes, marks: Mapping[str, Mark]) -> None:
         """Store the bytes of `Names.marks`. A reader stays one while its share is ended."""

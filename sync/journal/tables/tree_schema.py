@@ -41,11 +41,11 @@ TREE_SCHEMA: Final = (
     """CREATE TABLE IF NOT EXISTS tree_rulings (
         log BLOB NOT NULL, seq INTEGER NOT NULL, journal TEXT NOT NULL, signer BLOB NOT NULL,
         time INTEGER NOT NULL, tag TEXT NOT NULL, text TEXT NOT NULL,
-        kind TEXT NOT NULL,     -- 'erasure', 'retirement', 'naming', 'cut' or 'malformed'
+        kind TEXT NOT NULL,     -- 'erasure', 'retirement', 'naming', 'cut', 'move' or 'malformed'
         target_log BLOB, target_seq INTEGER,
         adopted INTEGER,        -- null until it is adopted; numbers the cuts in that order
         is_unsaid INTEGER NOT NULL DEFAULT 0,   -- nonzero until this node gives its word
-        link BLOB, budget INTEGER,              -- of a cut from below; see `budget_of`
+        link BLOB, budget INTEGER,              -- of a cut or move from below; see `budget_of`
         destroyed_ms INTEGER,   -- when it skipped the bin, for the daily limit
         PRIMARY KEY (log, seq)
     ) STRICT, WITHOUT ROWID""",
@@ -55,6 +55,8 @@ TREE_SCHEMA: Final = (
             ("targets", "target_log, target_seq", "target_log NOT NULL AND adopted NOT NULL"),
             ("cuts", "journal, link, budget", "kind = 'cut' AND adopted NOT NULL"),
             ("retirements", "journal, tag", "kind = 'retirement' AND adopted NOT NULL"),
+            ("moves", "journal, link, budget", "kind = 'move' AND adopted NOT NULL"),
+            ("namings", "journal, signer, text", "kind = 'naming'"),
             ("unadopted", "log, seq", "kind = 'erasure' AND adopted IS NULL"),
             ("erasures", "log, seq", "kind = 'erasure'"),
             ("malformed", "journal", "kind = 'malformed'"),

@@ -8,4 +8,5 @@ in an erasure log, such as an erasure or the removal of a node. Spec: docs/spec/
 
 Start with `rules.py` and `cuts.py`, which decide everything and touch no table. `trees.py` is the
 engine's entry point, `removal.py` turns a time into a cut, and `view.py` answers reads.
+`moves.py` gives a node another inviter.
 """

@@ -25,6 +25,8 @@ from sync.journal.tree.rules import IGNORED, ClaimOutcome, PeerWord, judge
 from sync.journal.tree.rulings import (
     Apply,
     EntryErasure,
+    MoveConsent,
+    MoveDone,
     Naming,
     NodeCut,
     Retirement,
@@ -39,6 +41,8 @@ _KINDS: Final = {
     Retirement: "retirement",
     Naming: "naming",
     NodeCut: "cut",
+    MoveConsent: "move",
+    MoveDone: "move",
 }
 _CLAIM: Final = "INSERT OR IGNORE INTO tree_claims (log, seq, peer, journal)"
 _AGAIN: Final = "UPDATE tree_claims SET outcome = NULL, awaits = NULL"
@@ -46,11 +50,15 @@ _AGAIN: Final = "UPDATE tree_claims SET outcome = NULL, awaits = NULL"
 
 @dataclass(eq=False, repr=False)
 class Adoption:
-    """Works in the caller's transaction. `on_standing` receives the new cuts of a journal."""
+    """Works in the caller's transaction. `on_standing` receives the new cuts of a journal.
+
+    `on_moves` is called with a journal in which a record of a move has been read or adopted.
+    """
 
     store: JournalStore
     hiding: Hiding
     on_standing: Callable[[str, CutsInForce], None]
+    on_moves: Callable[[str], None]
 
     def __post_init__(self) -> None:
         self._db = self.store.database
@@ -106,6 +114,8 @@ class Adoption:
             (facts.journal, log_id, start, end),
         ):
             self._claim(facts.journal, peer, Apply(log_id, max(first, start), min(stop, end)))
+        if signer in facts.state.moves.allowed:  # it may have named its new upstream
+            self.on_moves(facts.journal)
         return end < size
 
     def _index(self, facts: StoredFacts, log: Log, seq: int, entry: Entry) -> Apply | None:
@@ -171,6 +181,8 @@ class Adoption:
         )
         adopted: set[EntryPlace] = set()
         has_new_cuts = False
+        has_new_moves = False
+        removed: set[bytes] = set()
         for row, log_id, seq, peer, signer, tag, text in claims:
             place = EntryPlace(log_id, seq)
             if place in adopted:
@@ -183,6 +195,9 @@ class Adoption:
                 adopted.add(place)
                 self._adopt(facts, place, ruling, word, now_ms)
                 has_new_cuts |= isinstance(ruling, NodeCut)
+                has_new_moves |= isinstance(ruling, MoveConsent | MoveDone)
+                if isinstance(ruling, NodeCut) and ruling.node in facts.state.links.moved:
+                    removed.add(ruling.node)
                 continue
             if not facts.state.standing.counts(signer, place):
                 verdict = IGNORED  # its signer was cut, which ends the warning
@@ -193,6 +208,10 @@ class Adoption:
             )
         if has_new_cuts:
             self.on_standing(facts.journal, load_standing(self._db, facts.journal))
+        elif has_new_moves:
+            self.on_moves(facts.journal)
+        for node in removed:  # the answer to a request may have come first
+            self.note_arrival(node)
         return bool(claims)
 
     def _adopt(
@@ -206,6 +225,8 @@ class Adoption:
             order = self._db.value(f"{sql} AND adopted NOT NULL", (facts.journal,))
             if word.role is Role.DOWNSTREAM:
                 budget = (word.peer, facts.budget_of(ruling, word.signer, word.peer))
+        elif isinstance(ruling, MoveConsent | MoveDone) and word.role is Role.DOWNSTREAM:
+            budget = (word.peer, facts.level_of(word.signer, word.peer))
         self._db.execute(
             "UPDATE tree_rulings SET adopted = ?, is_unsaid = ?, link = ?, budget = ?"
             " WHERE log = ? AND seq = ?",
@@ -214,7 +235,7 @@ class Adoption:
         if isinstance(ruling, Naming):
             facts.nodes.note_name(word.signer, ruling, place, word.peer, now_ms)
             self.note_arrival(ruling.node)
-        elif not isinstance(ruling, NodeCut):
+        elif isinstance(ruling, EntryErasure | Retirement):
             self.hiding.apply_ruling(facts, place, word.signer, ruling)
 
     # --- this node's word -------------------------------------------------------------------------

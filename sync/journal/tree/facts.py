@@ -1,5 +1,6 @@
 """Look up in the database what `rules.py` needs to know."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final
@@ -9,10 +10,11 @@ from sync.journal.entry import ERASURES, Entry, EntryPlace
 from sync.journal.messages import Policy
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
+from sync.journal.tree.moves import ADOPTED_MOVES, NodeMove
 from sync.journal.tree.nodes import LEVELS_MAX, OF_NODE, TreeNodes
 from sync.journal.tree.policy import TreeState
-from sync.journal.tree.rules import Sides, Target
-from sync.journal.tree.rulings import NodeCut
+from sync.journal.tree.rules import PeerWord, Sides, Target
+from sync.journal.tree.rulings import MoveConsent, NodeCut, parse_ruling
 
 # A node keeps all adopted cuts in memory, so each downstream may bring only this many for each
 # level of its branch. A thief who fills its own level cannot stop its inviter from cutting it.
@@ -48,12 +50,18 @@ class StoredFacts:
         return peer in self.nodes.branches(node, self._links)
 
     def has_brought(self, peer: bytes, subject: EntryPlace | NodeCut) -> bool:
+        for move in self._moves_of(subject):
+            # A removal may have been on its way during the move, and must still count.
+            if self._leads_to(peer, move.old) and (
+                isinstance(subject, NodeCut) or subject.seq < move.sizes.get(subject.log, 0)
+            ):
+                return True
         if isinstance(subject, EntryPlace):
             if not self.nodes.has_moved(peer, subject.log, subject.seq, subject.seq + 1):
                 return False
             log = self.store.log(subject.log)
-            return log is not None and self._may_move(self.store.authors.node_of(log.name.author))
-        if not self._may_move(subject.node):
+            return log is not None and self._is_distant(self.store.authors.node_of(log.name.author))
+        if not self._is_distant(subject.node):
             return False
         logs = self.logs_of(subject.node)
         kept = [(log, subject.sizes.get(log.id, 0)) for log in logs]
@@ -63,7 +71,79 @@ class StoredFacts:
             for log, size in kept
         )
 
-    def _may_move(self, node: bytes) -> bool:
+    def _moves_of(self, subject: EntryPlace | NodeCut) -> Iterable[NodeMove]:
+        done = self.state.moves.done
+        if isinstance(subject, NodeCut):
+            return done.get(subject.node, ())
+        log = self.store.log(subject.log) if done else None
+        return done.get(self.store.authors.node_of(log.name.author), ()) if log else ()
+
+    def _leads_to(self, above: bytes, node: bytes) -> bool:
+        return above == node or above in self.nodes.inviters(node)
+
+    def sizes_before_move(self, node: bytes, above: bytes) -> dict[bytes, int]:
+        """Return how much of each log `node` had written when it moved in below `above`."""
+        moves = self.state.moves.done.get(node, ())
+        arrivals = (move for move in moves if not self._leads_to(above, move.old))
+        return dict(sorted(item for move in arrivals for item in move.sizes.items()))
+
+    def precedes_move(self, word: PeerWord, subject: EntryPlace | NodeCut) -> bool:
+        if isinstance(subject, EntryPlace):
+            log = self.store.log(subject.log) if self.state.moves.done else None
+            node = self.store.authors.node_of(log.name.author) if log else b""
+            return subject.seq < self.sizes_before_move(node, word.peer).get(subject.log, 0)
+        earlier = self.sizes_before_move(subject.node, word.peer)
+        # The parts of a cut count only together, and all have arrived with the last.
+        if not earlier or subject.part < subject.parts:
+            return False
+        kept = self._listed(EntryPlace(word.place.log, word.place.seq + 1 - subject.part), subject)
+        if subject.cause and (request := self._adopted_request(subject.cause, subject.node)):
+            asked = self._listed(subject.cause, request)
+            earlier = {log: min(size, asked.get(log, 0)) for log, size in earlier.items()}
+        return any(kept.get(log, 0) < size for log, size in earlier.items())
+
+    def _adopted_request(self, place: EntryPlace, node: bytes) -> NodeCut | None:
+        """Return the last part of the request at `place`, which is the one that was checked."""
+        first = self._adopted_cut(place)
+        last = first and self._adopted_cut(EntryPlace(place.log, place.seq + first.parts - 1))
+        if not (first and last) or last.after_ms is None or last.node != node:
+            return None
+        return last if first.parts == last.parts == last.part else None
+
+    def _adopted_cut(self, place: EntryPlace) -> NodeCut | None:
+        sql = "SELECT text FROM tree_rulings WHERE log = ? AND seq = ? AND kind = 'cut'"
+        text = self._db.value(f"{sql} AND adopted NOT NULL", place)
+        cut = parse_ruling("", text) if text else None
+        return cut if isinstance(cut, NodeCut) else None
+
+    def _listed(self, first: EntryPlace, cut: NodeCut) -> dict[bytes, int]:
+        """Return the sizes in all parts of `cut`, the first of which is at `first`."""
+        sql = "SELECT text FROM tree_rulings WHERE log = ? AND seq >= ?2 AND seq < ?2 + ?"
+        rows = self._db.rows(f"{sql} AND kind = 'cut' ORDER BY seq", (*first, cut.parts))
+        parts = (parse_ruling("", text) for (text,) in rows)
+        return {
+            log: size
+            for part in parts
+            if isinstance(part, NodeCut)
+            for log, size in part.sizes.items()
+        }
+
+    def may_move(self, consent: MoveConsent, signer: bytes) -> bool:
+        return (
+            consent.number == self.state.moves.next_number(consent.node)
+            and consent.old == self.nodes.row(consent.node).inviter
+            and self.nodes.may_consent(signer, consent.node, consent.new)
+        )
+
+    def has_room_for_move(self, signer: bytes, peer: bytes) -> bool:
+        ((count, size_bytes),) = self._db.rows(
+            f"SELECT count(*), total(octet_length(text)) FROM {ADOPTED_MOVES}"  # noqa: S608
+            " AND link = ? AND budget = ?",
+            (self.journal, peer, self.level_of(signer, peer)),
+        )
+        return bool(count < CUTS_MAX and size_bytes < CUT_BYTES_MAX)
+
+    def _is_distant(self, node: bytes) -> bool:
         """Return False for this node and its peers, which are behind no link but their own."""
         return not self.nodes.is_near(node, self.nodes.source(node), self._links)
 
@@ -91,9 +171,12 @@ class StoredFacts:
 
         The authors that a thief has invented must not use up the room for later removals.
         """
-        chain = [signer, *self.nodes.inviters(signer)]
-        level = chain.index(peer) if peer in chain else LEVELS_MAX
+        level = self.level_of(signer, peer)
         return ~level if cut.cause and not cut.sizes else level
+
+    def level_of(self, signer: bytes, peer: bytes) -> int:
+        chain = [signer, *self.nodes.inviters(signer)]
+        return chain.index(peer) if peer in chain else LEVELS_MAX
 
     def has_room_for(self, cut: NodeCut, signer: bytes, peer: bytes) -> bool:
         budget = self.budget_of(cut, signer, peer)

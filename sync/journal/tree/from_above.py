@@ -16,7 +16,7 @@ class RemovalFromAbove(NamedTuple):
     Attributes:
         time: The signer's timestamp.
         after_ms: The time of a request. A cut has none.
-        was_neighbor: `node` has had a tree link with this node in `journal`.
+        was_neighbor: `node` has had a tree link with this node in `journal`, or may move here.
     """
 
     time: int
@@ -37,7 +37,11 @@ def removals_from_above(
         for adopted in cuts:
             signer = state.standing.deciders[adopted.place]
             # A former upstream keeps its label, and its rulings count until they are cut.
-            if signer == me or not (signer in above or nodes.row(signer).label):
+            is_above = signer in above or nodes.row(signer).label
+            # Both inviters of a moved node may share other journals with it, so the thief must not
+            # keep those of one when the other removes it.
+            is_moving = node in state.moves.done or state.moves.is_allowed(node, me)
+            if signer == me or not (is_above or is_moving):
                 continue
             place = adopted.place
             if signer != adopted.signer and adopted.cut.cause:
@@ -46,7 +50,7 @@ def removals_from_above(
             ((time, text),) = database.rows(sql, place)
             ruling = parse_ruling("", text)
             after_ms = ruling.after_ms if isinstance(ruling, NodeCut) else None
-            was_neighbor = nodes.row(node).was_neighbor
+            was_neighbor = nodes.row(node).was_neighbor or state.moves.is_allowed(node, me)
             yield RemovalFromAbove(time, state.journal, node, signer, place, after_ms, was_neighbor)
 
 

@@ -30,6 +30,7 @@ class TreeLinks:
         undo_ms: How long the bin keeps an erased entry, or None to keep it forever.
         may_upstream_destroy: The upstream has `destroyer:NAME`. Erasures from above then destroy
             what was written here and below, after `undo_ms` and within the daily limit.
+        moved: The nodes that have moved, whose place only their names decide. The engine sets it.
     """
 
     upstream: bytes | None = None
@@ -39,6 +40,7 @@ class TreeLinks:
     names: Mapping[bytes, str] = field(default_factory=dict)
     undo_ms: int | None = UNDO_MS_DEFAULT
     may_upstream_destroy: bool = False
+    moved: frozenset[bytes] = frozenset()
 
     @property
     def is_tree(self) -> bool:

@@ -1,10 +1,11 @@
 """Remember which link each node is behind, and who has named it. Spec: trees.md §3."""
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from sync.journal.entry import KEY_BYTES, EntryPlace
+from sync.journal.entry import KEY_BYTES, Entry, EntryPlace
 from sync.journal.tree.links import Role, TreeLinks
-from sync.journal.tree.rulings import Naming
+from sync.journal.tree.rulings import NameTerms, Naming
 from sync.sql import SqlConnection
 
 LEVELS_MAX: Final = 8  # of a path such as north/n1
@@ -13,6 +14,9 @@ OF_NODE: Final = (  # the logs of the node ?2 and its agents in the journal ?1
     " (SELECT ?2 UNION ALL SELECT author FROM journal_attestations WHERE node = ?2)"
 )
 _UNVETTED: Final = "tree_nodes INDEXED BY tree_unvetted WHERE journal = ? AND NOT is_vetted"
+_NAMINGS: Final = (  # in the journal ?1 by the signer ?2, of the key whose text starts with ?3
+    "r.journal = ?1 AND signer = ?2 AND kind = 'naming' AND text > ?3 AND text < ?3 || '~'"
+)
 
 
 class NodeRow(NamedTuple):
@@ -53,6 +57,46 @@ class TreeNodes:
             node = inviter
         return chain
 
+    def invitees(self, node: bytes) -> list[bytes]:
+        sql = "SELECT node FROM tree_nodes WHERE journal = ? AND inviter = ?"
+        return [invitee for (invitee,) in self._db.rows(sql, (self._journal, node))]
+
+    def terms(self, signer: bytes, node: bytes) -> NameTerms | None:
+        """Return the terms of the latest name that `signer` has signed for `node`, if any."""
+        data = self._db.value(
+            "SELECT data FROM tree_rulings r INDEXED BY tree_namings CROSS JOIN journal_logs l"  # noqa: S608
+            " ON key = r.log CROSS JOIN journal_entries e ON e.log = l.id AND e.seq = r.seq"
+            f" WHERE {_NAMINGS} ORDER BY r.time DESC LIMIT 1",
+            (self._journal, signer, f"name {node.hex()} "),
+        )
+        with suppress(ValueError):
+            return NameTerms(Entry.field_of(data, "originator")) if data else None
+        return None
+
+    def has_named_upstream(self, node: bytes, upstream: bytes) -> bool:
+        sql = f"SELECT 1 FROM tree_rulings r INDEXED BY tree_namings WHERE {_NAMINGS}"  # noqa: S608
+        values = (self._journal, node, f"name {upstream.hex()} ")
+        return bool(self._db.value(f"{sql} AND text GLOB ?3 || '* above' LIMIT 1", values))
+
+    def may_consent(self, signer: bytes, node: bytes, new: bytes) -> bool:
+        """Return whether `signer` has invited `node`, or is above both it and `new`."""
+        inviters = self.inviters(node)
+        return signer in inviters and signer in (inviters[0], new, *self.inviters(new))
+
+    def set_inviter(self, node: bytes, inviter: bytes, name: str) -> None:
+        """Move `node`, unless it is already there. Without a `name`, it gets its first one."""
+        row = self.row(node)
+        if (row.inviter, row.upstream) == (inviter, inviter) or not self._fits_under(inviter, node):
+            return
+        if not name:
+            first = self._db.value(
+                "SELECT text FROM tree_nodes n CROSS JOIN tree_rulings"
+                " ON (log, seq) = (named_log, named_seq) WHERE n.journal = ? AND node = ?",
+                (self._journal, node),
+            )
+            name = first.split()[2] if first else node.hex()[:8]
+        self._set(node, "inviter = ?1, upstream = ?1, name = ?2", inviter, name)
+
     def source(self, node: bytes) -> bytes | None:
         """Return the link that first delivered a log of `node`, or None if that is unknown."""
         return self.row(node).source or self._earlier_relay(node)
@@ -71,7 +115,9 @@ class TreeNodes:
         source = self.source(node)
         inviters = self.inviters(node)
         claims = [source, *inviters] if self._is_vetted(node, links) else [*inviters]
-        if self.is_near(node, source, links):
+        if node in links.moved:
+            claims = [node, *inviters] if self._me in inviters[:1] else [*inviters]
+        elif self.is_near(node, source, links):
             claims = [node]
         elif self._is_outside(node, inviters, links):
             claims = []  # a laptop that visits another branch can be first to deliver its entries
@@ -121,6 +167,8 @@ class TreeNodes:
         A name alone is not enough, or whoever learns a key first could claim its node for good.
         The node must have confirmed it, or else that link must have delivered the node.
         """
+        if node in links.moved:
+            return self.row(node).inviter == signer
         source = self.source(node)
         if self.is_near(node, source, links) or not self._fits_under(signer, node):
             return False
@@ -177,7 +225,7 @@ class TreeNodes:
     def note_name(
         self, signer: bytes, naming: Naming, place: EntryPlace, peer: bytes, now_ms: int
     ) -> None:
-        """Record a `naming` that was adopted on the word of `peer`. A key keeps its inviter."""
+        """Record a `naming` that was adopted on the word of `peer`. It moves no key."""
         node = naming.node
         self._note_first(node, peer, now_ms)
         if signer == self._me:

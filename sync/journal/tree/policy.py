@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from sync.journal.messages import Policy
 from sync.journal.tree.cuts import CutsInForce
 from sync.journal.tree.links import TreeLinks
+from sync.journal.tree.moves import TreeMoves
 
 
 @dataclass(frozen=True, slots=True)
@@ -15,9 +16,10 @@ class TreeState:
     Attributes:
         links: The links in effect. They omit removed nodes, and downstreams that never followed.
         is_active: The journal is or was in a tree, or its owner has ruled on an equal.
-        is_read_only: The upstream accepts no entries from this node.
+        is_read_only: The upstream accepts no entries from this node, or a former one did not.
         invited: The nodes that are downstreams once they follow.
         former: The neighbors whose trust entry was removed without a cut.
+        departed: The downstreams that have moved to another inviter, which now relays their logs.
     """
 
     journal: str
@@ -27,6 +29,8 @@ class TreeState:
     is_read_only: bool = False
     invited: frozenset[bytes] = frozenset()
     former: frozenset[bytes] = frozenset()
+    departed: frozenset[bytes] = frozenset()
+    moves: TreeMoves = field(default_factory=TreeMoves)
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,8 +45,10 @@ class TreePolicy:
         return self.owner.mesh_journals()
 
     def may_sync(self, peer: bytes, journal: str) -> bool:
-        is_permitted = self.owner.may_sync(peer, journal)
-        return is_permitted and peer not in self.state_of(journal).standing.by_node
+        if not self.owner.may_sync(peer, journal):
+            return False
+        state = self.state_of(journal)
+        return peer not in state.standing.by_node and peer not in state.departed
 
     def author_admitted(self, journal: str, node: bytes) -> bool:
         return self.owner.author_admitted(journal, node) and not self._is_demoted(journal, node)

@@ -29,6 +29,7 @@ class Removal:
         entries: How many stored entries it would hide. For a request, the inviter has the last say.
         erasures: How many of the node's erasures it would undo.
         uses_dates: The entries' own dates stand in for arrivals that this node does not know.
+        spares_earlier: It keeps later entries, because the node had not yet moved to this branch.
     """
 
     journal: str
@@ -39,6 +40,7 @@ class Removal:
     erasures: int
     is_before_first_arrival: bool
     uses_dates: bool
+    spares_earlier: bool = False
 
     @property
     def is_request(self) -> bool:
@@ -77,6 +79,8 @@ class RemovalPlanner:
         """Return whether the arrivals on this node count for `node`, which then is its peer."""
         facts = self.facts
         row = facts.nodes.row(node)
+        if node in facts.state.links.moved and node != facts.state.links.upstream:
+            return row.inviter == facts.me
         if row.was_neighbor or facts.state.links.is_neighbor(node):
             return True
         if row.is_in_tree:
@@ -93,10 +97,11 @@ class RemovalPlanner:
         if node == facts.me or (is_request and not is_below):
             raise NotBelow(facts.journal, node)
         boundary = _Boundary(after) if isinstance(after, int) else self._after_entry(after)
+        floor = facts.sizes_before_move(node, facts.me) if is_below else {}
+        cuts = self._cuts(node, boundary, floor)
+        spares_earlier = bool(floor) and cuts[0].sizes != self._sizes(node, boundary)
         if is_request:
-            cuts = [NodeCut(node, self._sizes(node, boundary), after_ms=boundary.after_ms)]
-        else:
-            cuts = self._cuts(node, boundary, {})
+            cuts = [replace(cuts[0], after_ms=boundary.after_ms)]
         logs = [(cut, log) for cut in cuts for log in self.facts.logs_of(cut.node)]
         marks = self._store.marks
         return Removal(
@@ -109,6 +114,7 @@ class RemovalPlanner:
             is_before_first_arrival=bool(logs) and not cuts[0].sizes,
             uses_dates=marks.is_lost(boundary.arrived_ms, self.now_ms)
             or any(marks.undated(log.id, log.size) > cut.sizes.get(log.id, 0) for cut, log in logs),
+            spares_earlier=spares_earlier,
         )
 
     def answer(self, request: NodeCut, place: EntryPlace) -> list[NodeCut]:
@@ -135,6 +141,8 @@ class RemovalPlanner:
         ):
             if inviter not in own or node in own or node in self.facts.state.links.peers:
                 continue
+            if node in self.facts.state.links.moved:
+                continue  # `named_at` is the place of its first inviter's name
             cut = own[inviter]
             if cut.covers(named_at) and self._is_late(node, first_ms, cut):
                 is_secondary = cut.cut.cause in standing.deciders

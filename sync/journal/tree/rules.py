@@ -9,7 +9,15 @@ from typing import Final, NamedTuple, Protocol
 
 from sync.journal.entry import EntryPlace
 from sync.journal.tree.links import Role
-from sync.journal.tree.rulings import EntryErasure, Naming, NodeCut, Retirement, Ruling
+from sync.journal.tree.rulings import (
+    EntryErasure,
+    MoveConsent,
+    MoveDone,
+    Naming,
+    NodeCut,
+    Retirement,
+    Ruling,
+)
 
 
 class ClaimOutcome(StrEnum):
@@ -72,7 +80,16 @@ class Facts(Protocol):
         """Return whether `peer` brought an orphan's entry, or all entries that a cut of it covers.
 
         An *orphan* is a node whose inviter was removed, and that has joined another branch.
+        The branch that a node has moved from has brought what preceded the move, and any cut.
         """
+
+    def precedes_move(self, word: PeerWord, subject: EntryPlace | NodeCut) -> bool:
+        """Return whether an entry, or one that a cut covers, precedes its node's move there."""
+
+    def may_move(self, consent: MoveConsent, signer: bytes) -> bool:
+        """Return whether `consent` is for the node's next move, and `signer` may give it."""
+
+    def has_room_for_move(self, signer: bytes, peer: bytes) -> bool: ...
 
     def knows(self, node: bytes) -> bool:
         """Return whether `node` is a peer, or has a name or a log here."""
@@ -112,6 +129,8 @@ def _from_equal(ruling: Ruling, word: PeerWord, facts: Facts) -> ClaimVerdict:
 def _from_below(ruling: Ruling, word: PeerWord, facts: Facts) -> ClaimVerdict:
     if isinstance(ruling, Naming):
         return _name_from_below(ruling, word, facts)
+    if isinstance(ruling, MoveConsent | MoveDone):
+        return _move_from_below(ruling, word, facts)
     if not word.may_write:
         # A removal covers all journals of a link, including those that it may only read.
         return IGNORED if isinstance(ruling, NodeCut) else REFUSED
@@ -133,11 +152,22 @@ def _name_from_below(naming: Naming, word: PeerWord, facts: Facts) -> ClaimVerdi
     return ADOPTED if is_valid else ClaimVerdict(ClaimOutcome.IGNORED, naming.node)
 
 
+def _move_from_below(move: MoveConsent | MoveDone, word: PeerWord, facts: Facts) -> ClaimVerdict:
+    if not facts.is_behind(word.signer, word.peer):
+        return ClaimVerdict(ClaimOutcome.IGNORED, word.signer)
+    if not facts.has_room_for_move(word.signer, word.peer):
+        return REFUSED
+    # A `MoveDone` has no effect until a consent names its signer.
+    is_valid = isinstance(move, MoveDone) or facts.may_move(move, word.signer)
+    return ADOPTED if is_valid else ClaimVerdict(ClaimOutcome.IGNORED, move.node)
+
+
 def _cut_from_below(cut: NodeCut, word: PeerWord, facts: Facts) -> ClaimVerdict:
     # A downstream that could cut itself would withdraw its own patches that way.
     if cut.node == word.peer or not facts.has_room_for(cut, word.signer, word.peer):
         return REFUSED
-    if facts.is_behind(cut.node, word.peer) or facts.has_brought(word.peer, cut):
+    is_in_branch = facts.is_behind(cut.node, word.peer) and not facts.precedes_move(word, cut)
+    if is_in_branch or facts.has_brought(word.peer, cut):
         return ADOPTED
     return ClaimVerdict(
         ClaimOutcome.REFUSED if facts.knows(cut.node) else ClaimOutcome.WAITING, cut.node
@@ -154,7 +184,11 @@ def _erasure_from_below(erasure: EntryErasure, word: PeerWord, facts: Facts) -> 
             return ADOPTED
     if word.peer in (target.author, target.node) and target.record is not None:
         return REFUSED
-    if facts.is_behind(target.node, word.peer) or facts.has_brought(word.peer, erasure.target):
+    is_own_plain_entry = word.signer == target.node and target.record is None
+    is_in_branch = facts.is_behind(target.node, word.peer) and (
+        is_own_plain_entry or not facts.precedes_move(word, erasure.target)
+    )
+    if is_in_branch or facts.has_brought(word.peer, erasure.target):
         return ADOPTED
     return ClaimVerdict(ClaimOutcome.REFUSED, target.node)
 

@@ -2,7 +2,8 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from enum import StrEnum
 from typing import Final
 
 from sync.errors import JournalError
@@ -17,6 +18,13 @@ _NAMING: Final = re.compile(r"name ([0-9a-f]{64}) ([A-Za-z0-9_][A-Za-z0-9._-]{0,
 _CUT: Final = re.compile(
     r"(cut|remove) ([0-9a-f]{64}) ([0-9a-f:-]{1,46})"
     r"(?: ([1-9][0-9]{0,2})/([1-9][0-9]{0,2}))?((?: [0-9a-f]{32}:[0-9]+)*)"
+)
+_CONSENT: Final = re.compile(
+    r"move ([0-9a-f]{64}) ([1-9][0-9]{0,8}) ([0-9a-f]{64}) ([0-9a-f]{64})"
+    r"((?: [0-9a-f]{32}:[0-9]+)*)"
+)
+_DONE: Final = re.compile(
+    r"moved ([0-9a-f]{64}) ([1-9][0-9]{0,8}) ([A-Za-z0-9_][A-Za-z0-9._-]{0,63})"
 )
 _APPLY: Final = re.compile(r"apply ([0-9a-f]{32}:[0-9]+)-([1-9][0-9]{0,14})")
 _TIME: Final = re.compile(r"0|[1-9][0-9]{0,14}")
@@ -43,13 +51,27 @@ class Retirement:
         return RETIRED
 
 
+class NameTerms(StrEnum):
+    """What a named node is to the signer. Any of them also says that the signer knows moves."""
+
+    UPSTREAM = "upstream"
+    FORMER_UPSTREAM = "former"  # and the signer still may only read
+    WRITER = "writer"
+    READER = "reader"
+    READER_BY_INHERITANCE = "inherited"  # it could write if the signer could
+
+
 @dataclass(frozen=True, slots=True)
 class Naming:
-    """Says that the signer has invited `node`, or that `node` is the signer's upstream."""
+    """Says that the signer has invited `node`, or that `node` is the signer's upstream.
+
+    `terms` is not part of the text. It is the entry's originator, which release 0.12 ignores.
+    """
 
     node: bytes
     name: str
     is_above: bool = False
+    terms: NameTerms | None = field(default=None, compare=False)
 
     def __str__(self) -> str:
         return f"name {self.node.hex()} {self.name}{' above' if self.is_above else ''}"
@@ -92,6 +114,34 @@ class NodeCut:
 
 
 @dataclass(frozen=True, slots=True)
+class MoveConsent:
+    """Lets `node` make its move `number`. `sizes` has what the signer stores of its logs."""
+
+    node: bytes
+    number: int
+    old: bytes
+    new: bytes
+    sizes: Mapping[bytes, int]
+
+    def __str__(self) -> str:
+        words = ["move", self.node.hex(), str(self.number), self.old.hex(), self.new.hex()]
+        words += (str(EntryPlace(log, size)) for log, size in self.sizes.items())
+        return " ".join(words)
+
+
+@dataclass(frozen=True, slots=True)
+class MoveDone:
+    """Says that `node` has followed the signer in its move `number`, and is called `name` there."""
+
+    node: bytes
+    number: int
+    name: str
+
+    def __str__(self) -> str:
+        return f"moved {self.node.hex()} {self.number} {self.name}"
+
+
+@dataclass(frozen=True, slots=True)
 class Apply:
     """The signer's word for the rulings of `log` from the index `start` to just before `stop`."""
 
@@ -103,7 +153,7 @@ class Apply:
         return f"apply {self.log.hex()}:{self.start}-{self.stop}"
 
 
-type Ruling = EntryErasure | Retirement | Naming | NodeCut
+type Ruling = EntryErasure | Retirement | Naming | NodeCut | MoveConsent | MoveDone
 
 
 def parse_ruling(tag: str, text: str) -> Ruling | Apply:
@@ -120,6 +170,11 @@ def parse_ruling(tag: str, text: str) -> Ruling | Apply:
         return Apply(log, start, stop)
     if found := _CUT.fullmatch(text):
         return _cut(found)
+    if found := _CONSENT.fullmatch(text):
+        node, old, new = map(bytes.fromhex, found.group(1, 3, 4))
+        return MoveConsent(node, int(found[2]), old, new, _sizes(found[5]))
+    if found := _DONE.fullmatch(text):
+        return MoveDone(bytes.fromhex(found[1]), int(found[2]), found[3])
     return EntryErasure(EntryPlace.parse(text))
 
 
@@ -135,9 +190,15 @@ def _cut(found: re.Match[str]) -> NodeCut:
     parts = int(found[5] or 1)
     if found[4] and not (part <= parts and 1 < parts <= PARTS_MAX):
         raise JournalError(f"invalid part {part}/{parts} of a cut")
-    listed = found[6].split()
+    return NodeCut(bytes.fromhex(found[2]), _sizes(found[6]), cause, after_ms, part, parts)
+
+
+def _sizes(text: str) -> dict[bytes, int]:
+    listed = text.split()
     sizes = dict(map(EntryPlace.parse, listed))
     is_in_range = all(0 < size <= SIZE_MAX for size in sizes.values())
     if not (is_in_range and len(sizes) == len(listed) <= LOGS_MAX):
-        raise JournalError(f"a cut must list at most {LOGS_MAX} different logs, with valid sizes")
-    return NodeCut(bytes.fromhex(found[2]), sizes, cause, after_ms, part, parts)
+        raise JournalError(
+            f"a ruling must list at most {LOGS_MAX} different logs, with valid sizes"
+        )
+    return sizes

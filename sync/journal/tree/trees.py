@@ -25,14 +25,20 @@ from sync.journal.tree.facts import StoredFacts
 from sync.journal.tree.from_above import RemovalFromAbove, removals_from_above
 from sync.journal.tree.hiding import Hiding
 from sync.journal.tree.links import Role, TreeLinks
+from sync.journal.tree.move_plans import MovePlanner
+from sync.journal.tree.moves import load_moves
 from sync.journal.tree.nodes import OF_NODE, TreeNodes
 from sync.journal.tree.policy import TreePolicy, TreeState
+from sync.journal.tree.readers import ReadOnlyLink, read_only_links
 from sync.journal.tree.removal import Removal, RemovalPlanner
 from sync.journal.tree.rules import ClaimOutcome
 from sync.journal.tree.rulings import (
     NAME,
     Apply,
     EntryErasure,
+    MoveConsent,
+    MoveDone,
+    NameTerms,
     Naming,
     NodeCut,
     Retirement,
@@ -43,8 +49,8 @@ from sync.journal.tree.running_clock import SAVE_S, RunningClock
 from sync.journal.tree.view import TreeView
 from sync.journal.unsynced import UnsyncedEntries
 
-# Appends texts to this node's erasure log of a journal, signs them, and returns their places.
-Sign = Callable[[str, Sequence[str]], list[EntryPlace]]
+# Appends records to this node's erasure log of a journal, signs them, and returns their places.
+Sign = Callable[[str, Sequence[str | Naming]], list[EntryPlace]]
 COMMAND_STEPS: Final = 16  # taken at once for the owner, so that a small removal shows at once
 LIMITED: Final = b"limited"  # follows the key in a stored consent that is only `destroyer:NAME`
 WAITING_MAX: Final = 10_000  # rulings that the owner can review and adopt at a time
@@ -60,7 +66,7 @@ class JournalTrees:
         is_policy_stale: The answers of `policy` have changed. The engine resets this.
         on_branch_erased: Called when an erasure under `destroyer:NAME` hides an entry, with the
             journal, the signer, and whether it was within the daily limit.
-        on_cuts_changed: Is called inside the transaction that adopts a cut or a request.
+        on_cuts_changed: Is called inside the transaction that adopts a cut, a request or a move.
     """
 
     def __init__(self, store: JournalStore, policy: Policy, me: bytes, now: Moment) -> None:
@@ -72,6 +78,7 @@ class JournalTrees:
         self._states: dict[str, TreeState] = {}
         self._unnamed: set[str] = set()  # journals whose neighbors may lack a name
         self._caught_up: set[str] = set()  # journals whose new nodes can now be vetted
+        self._arrived: dict[str, set[bytes]] = {}  # the nodes whose move here is yet to be signed
         self._must_review = False
         self._clock = RunningClock(self._db, now.mono_s)
         self.now = now
@@ -91,7 +98,7 @@ class JournalTrees:
         self._hiding = Hiding(
             erasures, lambda: (self.now.wall_ms, self._running_ms()), self.on_branch_erased
         )
-        self._adoption = Adoption(self._store, self._hiding, self._on_standing)
+        self._adoption = Adoption(self._store, self._hiding, self._on_standing, self._on_moves)
         erasures.before_apply.fill(self._before_erasure)
 
     def use(
@@ -122,22 +129,42 @@ class JournalTrees:
         standing = standing or load_standing(self._db, journal)
         removed = standing.by_node.keys()
         # An invited node that joined with `--equal`, or runs an older release, never follows.
-        followers = self._nodes(journal).neighbors_ever()
-        invited = links.downstreams.difference(removed)
+        nodes = self._nodes(journal)
+        followers = nodes.neighbors_ever()
+        moves = load_moves(self._db, journal, nodes, standing)
+        departed = links.downstreams & moves.departed(self._me)
+        invited = links.downstreams.difference(removed, departed)
         links = replace(
             links,
             upstream=None if links.upstream in removed else links.upstream,
             downstreams=invited & followers,
+            peers=links.peers - departed,
+            moved=frozenset(moves.done),
         )
+        # A link that a move has ended was no removal.
+        parted = (*moves.left_by(self._me), *moves.moved_away(self._me))
         return TreeState(
             journal,
             links,
             standing,
             is_active=links.is_tree or bool(was_active),
-            is_read_only=self._is_marked(journal, links.upstream, Mark.READ_ONLY),
+            is_read_only=self._is_read_only(journal, links.upstream),
             invited=invited,
-            former=followers.difference(links.peers, links.neighbors, removed),
+            former=followers.difference(links.peers, links.neighbors, removed, parted),
+            departed=departed,
+            moves=moves,
         )
+
+    def _is_read_only(self, journal: str, upstream: bytes | None) -> bool:
+        if self._is_marked(journal, upstream, Mark.READ_ONLY):
+            return True
+        may_write = self._is_marked(journal, upstream, Mark.DOWNSTREAM)
+        return not may_write and bool(self._accepted_from_above(journal))
+
+    def _accepted_from_above(self, journal: str) -> list[bytes]:
+        """Return the present and former upstreams whose read-only offer the owner has accepted."""
+        accepted = sorted(self._store.differences.accepted_read_only(journal))
+        return [key for key in accepted if self._nodes(journal).has_named_upstream(self._me, key)]
 
     def _is_marked(self, journal: str, peer: bytes | None, mark: Mark) -> bool:
         marks = self._store.differences.marks_of(peer) if peer else {}
@@ -175,6 +202,9 @@ class JournalTrees:
         links = state.links
         self._unnamed.add(journal)
         self.is_due = True
+        state.moves.write_to(self._nodes(journal))
+        if not state.is_read_only:  # a new upstream allows writing
+            self.end_read_only(journal)
         writers = [key for key in links.downstreams if self.policy.author_admitted(journal, key)]
         groups = (links.downstreams, links.peers, links.erasers, writers)
         described = repr([links.upstream, state.is_read_only, *map(sorted, groups)])
@@ -203,8 +233,17 @@ class JournalTrees:
         before = self.state(journal).standing
         self._hiding.note_standing(journal, before, standing)
         self.is_policy_stale |= before.by_node.keys() != standing.by_node.keys()
-        self._review(journal, standing)
-        self.on_cuts_changed()
+        self._on_moves(journal, standing)
+
+    def _on_moves(self, journal: str, standing: CutsInForce | None = None) -> None:
+        before = self.state(journal)
+        self._review(journal, standing or before.standing)
+        after = self.state(journal)
+        if (before.moves.done, before.departed) != (after.moves.done, after.departed):
+            self.is_policy_stale = True
+            for node in {*before.moves.done, *after.moves.done}:
+                self._adoption.note_arrival(node)
+        self.on_cuts_changed()  # a move changes which removals are from above
 
     # --- events -----------------------------------------------------------------------------------
 
@@ -225,6 +264,9 @@ class JournalTrees:
         for journal, marks in terms.tree_marks:
             if Mark.UPSTREAM in marks and self.policy.may_sync(peer, journal):
                 state = self.state(journal)
+                if peer in state.invited and state.moves.is_allowed(peer, self._me):
+                    self._arrived.setdefault(journal, set()).add(peer)
+                    self.is_due = True
                 if peer in state.invited and peer not in state.links.downstreams:
                     self._nodes(journal).note_neighbor(peer)
                     self._review(journal, state.standing)
@@ -234,7 +276,7 @@ class JournalTrees:
         for journal, state in list(self._states.items()):
             if peer != state.links.upstream:
                 continue
-            if state.is_read_only != self._is_marked(journal, peer, Mark.READ_ONLY):
+            if state.is_read_only != self._is_read_only(journal, peer):
                 self._review(journal, state.standing)
 
     def note_level(self, journal: str) -> None:
@@ -368,11 +410,12 @@ class JournalTrees:
             planner = RemovalPlanner(facts, self.now.wall_ms)
             texts = [
                 *self._missing_names(facts),
+                *self._completed_moves(facts),
                 *self._adoption.take_unsaid(facts),
                 *planner.latecomers(),
             ]
             if texts:
-                self._sign(journal, list(map(str, texts)))
+                self._sign(journal, [it if isinstance(it, Naming) else str(it) for it in texts])
                 return True
             for request in facts.state.standing.requests():
                 if self._answers(facts, request.cut.node):
@@ -393,12 +436,29 @@ class JournalTrees:
         self._unnamed.remove(facts.journal)
         links = facts.state.links
         namings = []
-        for node in sorted(links.neighbors):
-            name = links.names.get(node, "")
-            name = name if NAME.fullmatch(name) else node.hex()[:8]
-            if facts.nodes.row(node).own_name != name:
-                namings.append(Naming(node, name, is_above=node == links.upstream))
+        left = () if links.upstream else self._accepted_from_above(facts.journal)
+        for node in sorted({*links.neighbors, *left}):
+            signed = (facts.nodes.row(node).own_name, facts.nodes.terms(self._me, node))
+            name = _name_for(node, links.names.get(node, signed[0]))
+            terms = self._terms_for(facts.state, node)
+            if signed != (name, terms):
+                namings.append(Naming(node, name, node not in links.downstreams, terms))
         return namings
+
+    def _terms_for(self, state: TreeState, node: bytes) -> NameTerms:
+        if node not in state.links.downstreams:
+            return NameTerms.UPSTREAM if state.links.upstream else NameTerms.FORMER_UPSTREAM
+        if not self.policy.owner.author_admitted(state.journal, node):
+            return NameTerms.READER
+        return NameTerms.READER_BY_INHERITANCE if state.is_read_only else NameTerms.WRITER
+
+    def _completed_moves(self, facts: StoredFacts) -> list[MoveDone]:
+        state = facts.state
+        return [
+            MoveDone(node, state.moves.next_number(node), _name_for(node, state.links.names[node]))
+            for node in sorted(self._arrived.pop(facts.journal, ()))
+            if node in state.links.downstreams and state.moves.is_allowed(node, self._me)
+        ]
 
     def _expire_step(self) -> bool:
         self.expires_at = math.inf
@@ -445,6 +505,18 @@ class JournalTrees:
             self._activate(journal)
             self._catch_up(journal, self._sign(journal, list(map(str, words)))[0].log)
 
+    def move_planner(self, journal: str) -> MovePlanner:
+        return MovePlanner(self._facts(journal))
+
+    def allow_move(self, journal: str, consent: Sequence[MoveConsent]) -> None:
+        """Sign and adopt what `MovePlanner.consent` has returned."""
+        self._catch_up(journal, self._sign(journal, list(map(str, consent)))[0].log)
+
+    def end_read_only(self, journal: str) -> None:
+        """Forget that the owner has accepted `journal` as read-only from an upstream."""
+        for upstream in self._accepted_from_above(journal):
+            self._store.differences.forget_read_only(upstream, journal)
+
     def destroy_hidden(self, journal: str, places: Iterable[EntryPlace]) -> None:
         """Destroy this node's hidden copies for its owner, without signing anything."""
         hidden = [place for place in places if self.view.is_hidden(place)]
@@ -485,8 +557,19 @@ class JournalTrees:
         return self.links(journal).is_neighbor(peer)
 
     def is_read_only(self, journal: str) -> bool:
-        """Return whether the upstream has marked `journal` read-only."""
+        """See `TreeState.is_read_only`."""
         return self.state(journal).is_read_only
+
+    def read_only_from(self, journal: str) -> list[bytes]:
+        """Return the upstreams, present or former, because of which this node refuses any write."""
+        return self._accepted_from_above(journal) if self.is_read_only(journal) else []
+
+    def read_only_links(self, journal: str) -> list[ReadOnlyLink]:
+        return read_only_links(self._nodes(journal), self._me)
+
+    def precedes_move(self, journal: str, node: bytes, place: EntryPlace) -> bool:
+        """Return whether `node` wrote an entry before it moved into this node's branch."""
+        return place.seq < self._facts(journal).sizes_before_move(node, self._me).get(place.log, 0)
 
     def removed(self, journal: str) -> frozenset[bytes]:
         return frozenset(self.state(journal).standing.by_node)
@@ -624,3 +707,7 @@ class JournalTrees:
         }
         pairs = ((peer, firsts[applied.get(peer, 0)]) for peer in sorted(downstreams))
         return {peer: first for peer, first in pairs if first is not None}
+
+
+def _name_for(node: bytes, wanted: str | None) -> str:
+    return wanted if wanted and NAME.fullmatch(wanted) else node.hex()[:8]

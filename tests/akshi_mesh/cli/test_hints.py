@@ -504,6 +504,9 @@ ELSEWHERE = {  # other tests run these as printed
     "journal erase X --refused --output X-refused.tar.gz": (
         "tests/akshi_mesh/features/journal/test_reviews.py"
     ),
+    "trust move X --to X": "docs/howto/sites.md",
+    "join --move": "docs/howto/sites.md",
+    "journal take-over X": "docs/howto/sites.md",
     "journal acknowledge X": "tests/promises/test_journal_gaps.py",
     "journal refetch X": "tests/promises/test_journal_gaps.py",
     "journal refetch X --author X --from X": "tests/promises/test_journal_differences.py",

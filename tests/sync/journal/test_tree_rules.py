@@ -24,7 +24,14 @@ from sync.journal.tree.rules import (
     is_destroyed_at_once,
     judge,
 )
-from sync.journal.tree.rulings import EntryErasure, Naming, NodeCut, Retirement
+from sync.journal.tree.rulings import (
+    EntryErasure,
+    MoveConsent,
+    MoveDone,
+    Naming,
+    NodeCut,
+    Retirement,
+)
 from tests.sync.journal_mesh import OpenPolicy
 
 ME, TOP, DEPOT, LAPTOP, OTHER = (bytes([number]) * 32 for number in range(1, 6))
@@ -43,6 +50,7 @@ class Known:
     me: bytes = ME
     has_room: bool = True
     is_obeyed: bool = False
+    has_moved: bool = False
     brought: list = field(default_factory=list)
 
     def is_behind(self, node, peer):
@@ -60,6 +68,15 @@ class Known:
     def has_room_for(self, cut, signer, peer):
         return self.has_room
 
+    def precedes_move(self, word, subject):
+        return self.has_moved
+
+    def may_move(self, consent, signer):
+        return consent.old == signer
+
+    def has_room_for_move(self, signer, peer):
+        return self.has_room
+
     def target(self, place):
         return self.entry if place == ENTRY else None
 
@@ -73,6 +90,27 @@ def written_by(node, record=None, **more):
 
 def refused_until(node):
     return ClaimVerdict(ClaimOutcome.REFUSED, node)
+
+
+def test_a_move_counts_from_below_if_its_signer_is_entitled_even_on_a_reader():
+    consent = MoveConsent(LAPTOP, 1, DEPOT, OTHER, {})
+    reader = replace(BELOW, may_write=False)
+    assert judge(consent, reader, Known()) == ADOPTED
+    assert judge(MoveDone(OTHER, 1, "x"), reader, Known()) == ADOPTED
+    assert judge(consent, BELOW, Known(has_room=False)) == REFUSED
+    for signer in (LAPTOP, OTHER):
+        verdict = judge(consent, replace(BELOW, signer=signer), Known())
+        assert verdict == (ClaimOutcome.IGNORED, signer)
+
+
+def test_only_its_author_rules_on_a_plain_entry_from_before_a_move():
+    known = replace(written_by(LAPTOP), has_moved=True)
+    for ruling in (EntryErasure(ENTRY), NodeCut(LAPTOP, {})):
+        assert judge(ruling, BELOW, known) == refused_until(LAPTOP)
+    by_author = replace(BELOW, signer=LAPTOP)
+    assert judge(EntryErasure(ENTRY), by_author, known) == ADOPTED
+    patched = replace(written_by(LAPTOP, "r"), has_moved=True)
+    assert judge(EntryErasure(ENTRY), by_author, patched) == refused_until(LAPTOP)
 
 
 # --- whose word counts ----------------------------------------------------------------------------

@@ -19,12 +19,14 @@ KINDS = {
     "retirement": rulings.Retirement,
     "naming": rulings.Naming,
     "cut": NodeCut,
+    "consent": rulings.MoveConsent,
+    "moved": rulings.MoveDone,
     "apply": rulings.Apply,
 }
 
 
 def decoded(name, value):
-    if name in ("node", "log"):
+    if name in ("node", "log", "old", "new"):
         return bytes.fromhex(value)
     if name in ("target", "cause"):
         return EntryPlace(bytes.fromhex(value[0]), value[1])
@@ -42,7 +44,7 @@ def test_a_valid_vector_is_parsed_and_written(vector):
 def test_the_specification_shows_each_new_text():
     spec = (Path(__file__).parents[3] / "docs/spec/trees.md").read_text()
     shown = {vector["text"].split()[0] for vector in VECTORS["valid"] if vector["text"] in spec}
-    assert shown >= {"name", "remove", "cut", "apply"}
+    assert shown >= {"name", "remove", "cut", "move", "moved", "apply"}
 
 
 @pytest.mark.parametrize("vector", VECTORS["malformed"], ids=range(len(VECTORS["malformed"])))

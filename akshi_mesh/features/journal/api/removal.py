@@ -19,6 +19,7 @@ class UndoneWrites:
         is_request: whether the node's inviter decides by its own arrival times.
         is_everything: whether the time precedes the node's first arrival here.
         uses_dates: whether the entries' dates stand in for arrivals that a restore has lost.
+        spares_earlier: whether later entries stay, because they precede the node's move here.
     """
 
     journal: str
@@ -28,6 +29,7 @@ class UndoneWrites:
     is_request: bool
     is_everything: bool
     uses_dates: bool
+    spares_earlier: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,6 +74,22 @@ class DroppedJournal:
     backlogs: dict[str, int] = field(default_factory=dict, hash=False)
 
 
+@dataclass(frozen=True, slots=True)
+class AllowedMove:
+    """A signed consent to a move.
+
+    Attributes:
+        name, to: the names or paths of the node and of its new inviter.
+        read_only: the `journals` that the node may only read, before and after the move.
+    """
+
+    did: str
+    name: str
+    to: str
+    journals: tuple[str, ...]
+    read_only: tuple[str, ...]
+
+
 With = Annotated[
     str | None, Option("--with", metavar="PEER", help="Name or DID of a trusted node, or @TAG.")
 ]
@@ -216,3 +232,19 @@ async def acknowledge(
     if other_writers and undo:
         raise BadRequest("--undo also ends --other-writers, so pass only one of them")
     return {"note": journals.acknowledge(journal, other_writers=other_writers, undo=undo)}
+
+
+@operations.changes()
+async def allow_move(journals: JournalService, who: str, *, to: str) -> AllowedMove:
+    """Let the node `who` of a tree move to the inviter `to`. Each is a name, a path or a DID."""
+    return journals.moves.allow(who, to)
+
+
+@operations.changes()
+async def take_over(journals: JournalService, journal: str) -> Done:
+    """Allow writing to a read-only journal that no longer has an upstream.
+
+    Example: akshi-node journal take-over prices
+    """
+    assert journals.read_only is not None, "the node runs"
+    return {"note": journals.read_only.take_over(journal)}

@@ -9,7 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.api.errors import BadRequest
-from akshi_mesh.features.invite.invitation import PREFIX, VERSION_MAX, Invitation
+from akshi_mesh.features.invite.invitation import (
+    PREFIX,
+    VERSION_MAX,
+    VERSION_WITHOUT_MOVE,
+    Invitation,
+)
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.handshake import Initiator, Responder
 from identity.trust import Right
@@ -64,9 +69,16 @@ def test_invitation_matches_spec_example() -> None:
     answering = Responder(key=listener, network="akshi", ephemeral_secret=b"\x32" * 32)
     first = dialling.initiate(1_800_000_000_000_000, secret=invitation.secret)
     initiation = answering.read(first, is_trusted=lambda _: True, asks_name=lambda _: True)
-    assert line == str(replace(invitation, version=VERSION_MAX))
+    assert line == str(replace(invitation, version=VERSION_WITHOUT_MOVE))
     assert payload == initiation.encode().hex()
     assert message == (len(first).to_bytes(2, "big") + first).hex()
+
+
+def test_an_invitation_moves_only_journals_that_it_shares() -> None:
+    moving = replace(LINE, rights=(Right("journal", "stock"),), moves=("stock",))
+    assert Invitation.parse(str(moving)) == moving
+    with pytest.raises(BadRequest, match="does not share"):
+        Invitation.parse(str(replace(moving, moves=("patients",))))
 
 
 def test_each_format_is_read_and_a_later_one_is_refused() -> None:

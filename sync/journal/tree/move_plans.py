@@ -1,0 +1,97 @@
+"""Check a move for an owner, before anything is signed or changed. Spec: docs/spec/trees.md §7."""
+
+from dataclasses import dataclass
+from enum import Enum, auto
+from itertools import batched, pairwise
+
+from sync.errors import JournalError
+from sync.journal.tree.facts import StoredFacts
+from sync.journal.tree.nodes import LEVELS_MAX
+from sync.journal.tree.rulings import LOGS_MAX, MoveConsent, NameTerms
+
+
+class MoveObstacle(Enum):
+    """Why a node cannot move. `MoveRefused.node` is the node that it concerns."""
+
+    REMOVED = auto()
+    NOT_ENTITLED = auto()  # only its inviter, or a node above both inviters, may consent
+    ALREADY_THERE = auto()
+    HAS_BRANCH = auto()  # it has invited nodes, whose old entries no consent would protect
+    TOO_DEEP = auto()
+    TOO_OLD = auto()  # it has not said that it knows moves
+    NO_CONSENT = auto()
+    READER = auto()  # it would become a writer
+
+
+class MoveRefused(JournalError):
+    def __init__(self, journal: str, obstacle: MoveObstacle, node: bytes) -> None:
+        super().__init__(f"could not move a node in {journal!r}: {obstacle.name.lower()}")
+        self.journal = journal
+        self.obstacle = obstacle
+        self.node = node
+
+
+@dataclass(frozen=True, slots=True)
+class MovePlanner:
+    """Checks moves in the journal of `facts`. Its methods raise MoveRefused."""
+
+    facts: StoredFacts
+
+    def is_in_tree(self, node: bytes) -> bool:
+        return node == self.facts.me or self.facts.nodes.row(node).is_in_tree
+
+    def has_inviter(self, node: bytes) -> bool:
+        return self.facts.nodes.row(node).inviter is not None
+
+    def may_write(self, node: bytes) -> bool:
+        """Return whether the inviter of `node` has last said that it accepts its entries."""
+        nodes = self.facts.nodes
+        return nodes.terms(nodes.inviters(node)[0], node) is NameTerms.WRITER
+
+    def consent(self, node: bytes, new: bytes) -> list[MoveConsent]:
+        """Return the records with which this node lets `node` move to `new`."""
+        facts = self.facts
+        old = facts.nodes.row(node).inviter
+        if old is None or not facts.nodes.may_consent(facts.me, node, new):
+            raise self._refusal(MoveObstacle.NOT_ENTITLED, node)
+        self._check_paths(node, new)
+        number = facts.state.moves.next_number(node)
+        sizes = [(log.id, log.size) for log in facts.logs_of(node) if log.size]
+        parts = list(batched(sizes, LOGS_MAX, strict=False)) or [()]
+        return [MoveConsent(node, number, old, new, dict(part)) for part in parts]
+
+    def check_arrival(self, node: bytes, *, may_write: bool) -> None:
+        """Check that `node` may move to this node."""
+        facts = self.facts
+        self._check_paths(node, facts.me)
+        if not facts.state.moves.is_allowed(node, facts.me):
+            raise self._refusal(MoveObstacle.NO_CONSENT, node)
+        if may_write and not self.may_write(node):
+            raise self._refusal(MoveObstacle.READER, node)
+
+    def _check_paths(self, node: bytes, new: bytes) -> None:
+        nodes = self.facts.nodes
+        removed = self.facts.state.standing.by_node
+        old_path = [node, *nodes.inviters(node)]
+        new_path = [new, *nodes.inviters(new)]
+        # Above the node where the paths meet, only the way down from this node matters.
+        shared = [key for key in old_path if key in new_path]
+        top = self.facts.me if self.facts.me in shared else next(iter(shared), None)
+        paths = [path[: path.index(top) + 1] if top else path for path in (old_path, new_path)]
+        for key in (node, *paths[1]):
+            if key in removed:
+                raise self._refusal(MoveObstacle.REMOVED, key)
+        if new in old_path[:2]:
+            raise self._refusal(MoveObstacle.ALREADY_THERE, node)
+        if not set(nodes.invitees(node)).issubset(removed):
+            raise self._refusal(MoveObstacle.HAS_BRANCH, node)
+        if len(new_path) > LEVELS_MAX:
+            raise self._refusal(MoveObstacle.TOO_DEEP, new)
+        for path in paths:
+            for link in pairwise(path):
+                for signer, named in (link, link[::-1]):
+                    if signer not in removed and nodes.terms(signer, named) is None:
+                        raise self._refusal(MoveObstacle.TOO_OLD, signer)
+
+    def _refusal(self, obstacle: MoveObstacle, node: bytes) -> MoveRefused:
+        return MoveRefused(self.facts.journal, obstacle, node)

@@ -1,0 +1,33 @@
+"""Find out why a node of a tree may only read, and who can change that. Spec: trees.md §1."""
+
+from typing import NamedTuple
+
+from sync.journal.tree.nodes import TreeNodes
+from sync.journal.tree.rulings import NameTerms
+
+
+class ReadOnlyLink(NamedTuple):
+    """`node` may only read from `upstream`. That is None if `node` has ended the link."""
+
+    upstream: bytes | None
+    node: bytes
+
+
+def read_only_links(nodes: TreeNodes, me: bytes) -> list[ReadOnlyLink]:
+    """Return the links above `me` that must all allow writing before it can, from the top down."""
+    links = []
+    node = me
+    is_explained = False
+    for inviter in nodes.inviters(me):
+        if nodes.terms(node, inviter) is NameTerms.FORMER_UPSTREAM:
+            links.append(ReadOnlyLink(None, node))
+            break
+        terms = nodes.terms(inviter, node)
+        # Release 0.12 signs no terms, so only the link below can show that its node is the cause.
+        if terms is NameTerms.READER or (terms is None and not is_explained):
+            links.append(ReadOnlyLink(inviter, node))
+        if terms in (None, NameTerms.WRITER):
+            break
+        is_explained = terms is NameTerms.READER
+        node = inviter
+    return links[::-1]
