@@ -6,11 +6,12 @@ from akshi_mesh.features.journal.suspensions import Suspensions
 from akshi_mesh.features.trust.peer_policy import PeerPolicy
 from sync.journal.tree import hiding
 from sync.journal.tree.facts import StoredFacts
+from sync.journal.tree.moves import TreeMoves
 from sync.journal.tree.removal import RemovalPlanner
 from sync.journal.tree.trees import JournalTrees
 from testnet.world.oracle import PromiseBroken
 from testnet.world.trees.story import Plot
-from testnet.world.trees.world import TreeWorld, plot_of
+from testnet.world.trees.world import TreeWorld, has_move, plot_of
 
 NODES = 5
 
@@ -31,6 +32,20 @@ def assert_noticed(plot: Plot, words: str) -> None:
 def test_a_tree_converges(seed: int) -> None:
     world = run(seed)
     assert bool(world.counts["forged"]) == (world.story.plot is not Plot.CLEANUP)
+
+
+@pytest.mark.slow("sim")
+def test_a_laptop_that_moves_is_suspended_by_both_depots() -> None:
+    worlds = (run(seed) for seed in range(120) if has_move(seed) and plot_of(seed) is Plot.LAPTOP)
+    assert any(world.counts["moves"] and world.counts["suspended"] == 2 for world in worlds)
+
+
+@pytest.mark.slow("sim")
+def test_world_notices_a_move_that_changes_no_name(monkeypatch) -> None:
+    monkeypatch.setattr(TreeMoves, "write_to", lambda *_: None)
+    seeds = (seed for seed in range(120) if has_move(seed) and plot_of(seed) is Plot.CLEANUP)
+    with pytest.raises(PromiseBroken, match="has moved"):
+        list(map(run, seeds))
 
 
 @pytest.mark.slow("sim")

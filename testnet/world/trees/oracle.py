@@ -116,6 +116,8 @@ class TreeOracle:
             verdict = above and world.process_of(site).mesh.journals.tallies.verdict(above.me)
             if above in group and verdict is not TallyVerdict.SAME:
                 return f"{site.name} does not say that it shows the same as its upstream"
+        if world.move and (problem := world.move.problem_in(group)):
+            return problem
         return world.private.problem_in(group)
 
     def _describe(self, place: EntryPlace) -> str:

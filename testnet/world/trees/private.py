@@ -92,7 +92,9 @@ class PrivateJournals:
         if story.plot is not Plot.LAPTOP_FROM_TOP or story.liar is None:
             return
         trees = process.mesh.journals.trees
-        is_inviter = site is world.inviters[story.liar]
+        # After a move, both depots have invited it, unless the new one already trusted it.
+        is_new_depot = site is world.inviters[story.liar] and not world.counts["cycles"]
+        is_inviter = site is world.sites[1] or is_new_depot
         if is_inviter and any(trees.is_removed(name, story.liar.me) for name in SHARED):
             since_s = self._removed_since_s.setdefault(process, world.agenda.now_s)
             if receiver is story.liar and world.agenda.now_s > since_s + SUSPEND_S:

@@ -123,6 +123,12 @@ class TreeStory:
         ):
             self._world.command(2.0, process.site, self._remove)
             return
+        trees = journals.trees
+        has_left = any(liar.me in trees.state(name).departed for name in SHARED)
+        if has_left and process.site is not self._world.sites[0]:
+            self._removers = [self._world.sites[0]]  # as the old depot's refusal advises
+            self._world.command(2.0, self._removers[0], self._remove)
+            return
         _run(process, remove)
         if process.manager.store.get(liar.me):
             process.manager.replace(process.manager.store.remove(liar.me))

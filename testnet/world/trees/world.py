@@ -1,5 +1,6 @@
 """A top, two depots and their laptops, with the real trust code and journal engine."""
 
+import random
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
@@ -10,6 +11,7 @@ from testnet.world.site import Site
 from testnet.world.splits.layout import SHARED
 from testnet.world.splits.node import TrustingProcess
 from testnet.world.splits.world import QUIET_S, SETTLE_S, SplitWorld
+from testnet.world.trees.moving import LaptopMove
 from testnet.world.trees.node import TreeProcess
 from testnet.world.trees.oracle import TreeOracle
 from testnet.world.trees.private import PrivateJournals
@@ -25,12 +27,18 @@ def plot_of(seed: int) -> Plot:
     return list(Plot)[(seed + seed // len(Plot)) % len(Plot)]
 
 
+def has_move(seed: int) -> bool:
+    is_drawn = random.Random(seed).random() > 0.55  # noqa: S311 - runs must be reproducible
+    return is_drawn and plot_of(seed) not in (Plot.DEPOT, Plot.TOP)
+
+
 class TreeWorld(SplitWorld):
     """One tree and one story. Call `run` once.
 
     Attributes:
         inviters: The node that has invited each node.
         puppet: The machine that a thief invites, if any. It starts after the theft.
+        move: The move of the first laptop, if this run has one.
     """
 
     def __init__(self, seed: int, *, nodes: int = 7) -> None:
@@ -49,6 +57,11 @@ class TreeWorld(SplitWorld):
         if plot not in (Plot.DEPOT, Plot.TOP) and self.dice.random() < 0.5:
             self.layout.links += [(north, south), (south, laptops[0])]  # these are equals
             self.counts["cycles"] = 2
+        self.move: LaptopMove | None = None
+        if has_move(seed) and self.puppet is None:  # a node with invitees cannot move
+            self.move = LaptopMove(self)
+            # Whichever inviter answers, only the top's arrivals are sure to count.
+            self.story.judges = [top] if plot is Plot.LAPTOP_FROM_TOP else []
         self.tree_oracle = TreeOracle(self)
         self.private = PrivateJournals(self)
         for site in self.sites:
@@ -79,6 +92,8 @@ class TreeWorld(SplitWorld):
         self.faults.schedule_faults()
         self.story.schedule()
         self.private.schedule()
+        if self.move:
+            self.move.schedule()
         self._until(self.plan.faults_s)
         self.faults.end()
         for wire in list(self.network.wires):  # a real link cannot have lost only its hello
