@@ -185,7 +185,7 @@ class TrustLost:
     """The peer is no longer trusted: stop all its tasks."""
 
     peer: bytes
-    is_final: bool = True  # false if the clock may be wrong; its waiting tasks and results stay
+    is_final: bool = True  # false if the trust may return; its waiting tasks and results stay
 
 
 @dataclass(frozen=True, slots=True)

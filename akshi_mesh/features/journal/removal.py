@@ -26,7 +26,7 @@ from identity.keys import Did
 from identity.membership import Membership
 from sync.errors import NotBelow
 from sync.journal.check import kept_membership
-from sync.journal.entry import EntryPlace
+from sync.journal.entry import Entry, EntryPlace, wall_of
 from sync.journal.store import JournalStore
 from sync.journal.tree.view import TreeView
 from sync.support import is_before
@@ -103,6 +103,8 @@ class WriterRemover:
             if found.node == node and after_ms is not None and found.after_ms == after_ms
         }
         names = [journal for journal in names if journal not in done] or names
+        if after_ms is not None:
+            after = self._last_kept(done, node, after_ms) or after
         removals = []
         for journal in names:
             with suppress(NotBelow):
@@ -110,6 +112,22 @@ class WriterRemover:
         if not removals:
             raise self._not_below(node)
         return self._describe(removals), removals
+
+    def _last_kept(self, journals: set[str], node: bytes, dated_ms: int) -> EntryPlace | None:
+        """Return the entry that a node above has given as the last honest one, if it gave any.
+
+        Its request only has that entry's date. As a time of arrival, that date would also undo the
+        honest work that was written offline before it.
+        """
+        store = self._engine.store
+        for journal in sorted(journals):
+            for adopted in self._trees.state(journal).standing.by_node.get(node, ()):
+                for log_id, size in adopted.cut.sizes.items():
+                    log = store.log(log_id)
+                    data = log and store.tombstones.stored(log, size - 1)
+                    if data and wall_of(Entry.time_of(data)) == dated_ms:
+                        return EntryPlace(log_id, size - 1)
+        return None
 
     async def _find(self, who: str) -> bytes:
         names = sorted(self._engine.store.journals())

@@ -39,6 +39,7 @@ class Suspensions:
     engine: JournalEngine
     trust: TrustedNodes
     announce: Callable[[str, str], None]
+    is_in_device_group: Callable[[bytes], bool]
 
     def __post_init__(self) -> None:
         self._database = self.engine.store.database
@@ -115,6 +116,8 @@ class Suspensions:
         """Return whether this node trusts the key only because it invited it into that tree."""
         entry = self.trust.store.get(ruling.node)
         if entry is None or entry.approves or self._is_member(ruling.node):
+            return False
+        if self.is_in_device_group(ruling.node):  # only a full device has `approves`
             return False
         is_below = ruling.was_neighbor and Right("downstream", ruling.journal) in entry.rights
         return entry.is_invited and is_below

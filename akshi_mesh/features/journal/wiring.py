@@ -192,7 +192,10 @@ def _build_suspensions(node: NodeContext, service: JournalService) -> None:
         suspensions.update()  # before any peer connects
 
     suspensions = service.suspensions = Suspensions(
-        node.mesh.journals, node.trust, lambda who, text: node.notify.announce_problem(who, text)
+        node.mesh.journals,
+        node.trust,
+        lambda who, text: node.notify.announce_problem(who, text),
+        lambda key: node.devices.name_in_group(key) is not None,
     )
     node.mesh.journals.trees.on_cuts_changed.fill(suspensions.changed.notify)
     node.trust.listen(lambda _before, _after: suspensions.changed.notify())

@@ -121,7 +121,8 @@ class TrustEffects:
                 self._expired.discard(key)
                 self.keep(key, trusted.address)
             old = were.get(key)
-            if old is not None and (old.rights - trusted.rights or old.approves > trusted.approves):
+            has_less = old and (old.rights - trusted.rights or old.approves > trusted.approves)
+            if has_less or (before.is_suspended(key) and not after.is_suspended(key)):
                 self._do(partial(self.mesh.handle_task_event, RightsChanged(key)))
         if before.fleets and (before.fleets, before.revoked) != (after.fleets, after.revoked):
             self._recheck([key for key in self.active() if self.trust.members.last_of(key)])
@@ -313,6 +314,8 @@ class TrustEffects:
         is_final = not self.trust.may_return(key)
         if not is_final:
             self._suspended.add(key)
+        elif self.trust.store.get(key) and self.trust.store.is_suspended(key):
+            is_final = False  # the owner may lift it, so its waiting tasks and its results stay
         self._do(partial(self.mesh.handle_task_event, TrustLost(key, is_final)))
 
     def _accept_forks(self, before: TrustStore, after: TrustStore) -> None:

@@ -101,7 +101,8 @@ class PeerPolicy:
         return self._agents[agent].builtin
 
     def may_renew(self, peer: bytes) -> bool:
-        return self._trust.may_renew(peer) or self._trust.may_return(peer)
+        trust = self._trust
+        return trust.may_renew(peer) or trust.may_return(peer) or trust.store.is_suspended(peer)
 
     def slots(self, agent: str) -> int:
         return self.task_slots(agent) if agent in self._agents else 0

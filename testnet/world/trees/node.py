@@ -20,7 +20,7 @@ class TreeProcess(TrustingProcess):
     def __init__(self, world: TreeWorld, site: Site, epoch: bytes) -> None:
         super().__init__(world, site, epoch)
         trust = cast(TrustedNodes, self.manager)  # it has all that suspensions need
-        self._suspensions = Suspensions(self.mesh.journals, trust, self._announce)
+        self._suspensions = Suspensions(self.mesh.journals, trust, self._announce, lambda _: False)
         self.mesh.journals.trees.on_cuts_changed.fill(self._update_soon)
 
     def begin(self) -> None:
