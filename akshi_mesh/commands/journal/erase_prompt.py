@@ -4,15 +4,17 @@ import json
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused
-from akshi_mesh.features.records import operations as records
 from sandbox.formats.plain_text import truncate
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.records.operations import ErasureEffect
 
 TERMINAL: Final = Path("/dev/tty")
 TEXT_CHARS_SHOWN: Final = 200  # of each entry in the preview above the question
@@ -46,6 +48,7 @@ def _confirm_on_terminal(question: str) -> bool:
 
 def note_effects(session: Session, journal: str, places: Sequence[str]) -> None:
     """Say what erasing the patches at `places` would do to their records."""
+    from akshi_mesh.features.records import operations as records
     from sync.journal.erasures import ERASED_MAX
 
     if len(places) > ERASED_MAX:
@@ -55,7 +58,7 @@ def note_effects(session: Session, journal: str, places: Sequence[str]) -> None:
             output.note(_effect_line(effect))
 
 
-def _effect_line(effect: records.ErasureEffect) -> str:
+def _effect_line(effect: ErasureEffect) -> str:
     changes = ", ".join(
         f"{change['field']}: {_shown(change['before'])} -> {_shown(change['after'])}"
         for change in effect["changes"]
