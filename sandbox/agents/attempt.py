@@ -333,12 +333,19 @@ class Attempt:
             return None
         # A guest that is about to continue keeps its process, however long its started calls wait.
         is_brief = any(not call.is_started and call.ends_soon for call in calls.values())
+        # The timeout of `task.next` only limits the wait for the started calls, as in
+        # `asyncio.wait_for`. So those calls decide whether the task waits for a person.
+        awaited = [
+            call.waiting
+            for call in calls.values()
+            if call.waiting is not None and call.request.function is not Next
+        ]
         return WaitTerms(
             waits[0].why,
             tuple(key for wait in waits for key in wait.keys),
             is_long=not is_brief and any(wait.is_long or wait.is_open_ended for wait in waits),
             is_open_ended=not is_brief and any(wait.is_open_ended for wait in waits),
-            is_for_person=all(wait.is_for_person for wait in waits),
+            is_for_person=all(wait.is_for_person for wait in awaited or waits),
         )
 
     def stored_from(self, number: int) -> list[AnswerFrame]:

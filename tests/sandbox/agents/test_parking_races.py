@@ -175,3 +175,19 @@ async def test_request_of_a_parked_task_is_withdrawn_if_its_replay_ends_without_
     (answer,), _ = await world.run(1)
     assert answer.startswith(FaultCode.CAPABILITY_DENIED.value)
     assert world.approvals.table.open() == []
+
+
+@pytest.mark.parametrize("has_subtask", [False, True])
+async def test_timer_around_a_question_does_not_make_stop_pause_the_task(
+    autojump_clock, nursery, has_subtask
+):
+    async def asks_under_wait_for(process, _number):
+        if has_subtask:
+            await process.call("a2a.send", "friend/reader", PARTS)
+            process.start("a2a.wait", json.dumps([SUBTASK]), 600_000)
+        process.start("task.ask", PARTS)
+        return await process.call("task.next", 600_000)
+
+    world = await RacingWorld(nursery, asks_under_wait_for).begin()
+    await world.run(1)
+    assert world.for_person == {1: not has_subtask}
