@@ -109,6 +109,7 @@ class RunnerProcess(ProgramProcess):
         self._served: set[str] = set()
         self._channel: RunnerChannel | None = None
         self._is_parking = False
+        self._has_reported_block = False
 
     @property
     def state(self) -> RunnerState:
@@ -177,13 +178,21 @@ class RunnerProcess(ProgramProcess):
 
         A call such as `akshi.approval` in an `async def answer` blocks the shared event loop,
         perhaps for weeks. The other tasks cannot reach a wait, so the process is never parked.
+
+        Once the process has sent SQL, its tasks have to stay. The relay cannot tell which of them
+        wrote it, so a restart of any of them could repeat it. Only later tasks are then kept apart.
         """
         if self.is_ending or not self._channel or self._channel.blocked_s < BLOCKED_S:
             return
         tenants = self.tenants()
-        if len(tenants) > 1 and all(one.may_restart and not one.is_bound for one in tenants):
+        must_stay = any(tenant.is_bound for tenant in tenants)
+        if len(tenants) < 2 or not (must_stay or all(tenant.may_restart for tenant in tenants)):
+            return
+        if not self._has_reported_block:
+            self._has_reported_block = True
             self._log.write_text(_BLOCKED, "warning", b"")
             stop_sharing()
+        if not must_stay:
             for tenant in tenants:
                 tenant.restart()
 
