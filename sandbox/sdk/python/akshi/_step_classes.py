@@ -1,4 +1,18 @@
-"""The classes whose instances a step can store: their names, and their instances' state."""
+"""The classes whose instances a step can store: their names, and their instances' state.
+
+A step's result is stored as JSON, and rebuilt in another process, perhaps by newer code.
+`_step_values` walks the value. This module answers its questions about classes, in three parts:
+
+- Which class is it? `reference_to` writes down a class's name, and `class_at` imports it again.
+- What does an instance hold? As in pickle, `state_of` and `set_state` copy attributes directly. A
+  constructor or validator could change a value each time that it runs, or draw a new ID.
+  `gained_fields` fills in the fields that the class has gained since the step ran.
+- Can a function's result be stored at all? `check_return_type` reads the annotation, so that the
+  mistake shows before the step has had its effects. It refuses only what is sure to fail. The
+  value itself is checked when it is stored.
+
+The agent may not have pydantic or NumPy, so their classes are recognized by name or by attribute.
+"""
 
 import collections
 import importlib
@@ -60,7 +74,11 @@ def refusal_of(cls: type) -> str:
 
 
 def reference_to(cls: Any) -> Any:
-    """Return JSON from which `class_at` finds `cls` in another process. Raises TypeError."""
+    """Return JSON from which `class_at` finds `cls` in another process. Raises TypeError.
+
+    That is "module:name" for a plain class, a list of references for a generic class and its
+    arguments, or `{name: columns}` for a named tuple that cannot be imported.
+    """
     generic = getattr(cls, "__pydantic_generic_metadata__", {})
     if origin := generic.get("origin") or typing.get_origin(cls):
         arguments = generic.get("args") or typing.get_args(cls)
@@ -104,6 +122,7 @@ def _row_class(name: str, columns: tuple[str, ...]) -> type:
 
 @cache
 def _slots_of(cls: type) -> dict[str, Any]:
+    """Return the descriptor of each slot. Using it directly bypasses the class's `__setattr__`."""
     return {
         name: member
         for base in reversed(cls.__mro__)
@@ -188,6 +207,11 @@ def _hints_of(owner: Any) -> dict[str, Any]:
 
 
 def _check_hint(hint: Any, path: str, seen: set[type]) -> None:
+    """Check an annotation, its type arguments and its fields. `path` names it in the error.
+
+    `seen` ends the recursion for a class that refers to itself. The arguments are checked before
+    that test, because `list[int]` and `list[Connection]` have the same class.
+    """
     origin = typing.get_origin(hint)
     arguments = typing.get_args(hint)
     if origin is typing.Annotated:
@@ -221,6 +245,7 @@ def _may_be_stored(cls: type) -> bool:
         return False
     return (
         cls in (object, *COLLECTIONS, *_OTHER_STANDARD)
+        # A protocol or an abstract class matches classes that it does not list as its subclasses.
         or isinstance(cls, ABCMeta)
         or issubclass(cls, Enum | Mapping)
         or cls.__module__.startswith(_VAGUE_MODULES)
