@@ -18,7 +18,7 @@ READ_URL: Final = b"http://task.akshi.internal/read-order"
 SAVED: Final = "order\n"  # the start of a result of `order.save`
 PAGE_CHARS: Final = 128 << 10  # no further result is added to a page of this size
 # The lines are stored without a search for secrets, so they cannot hold text.
-_LINES: Final = re.compile(r"(lasting\n)?((?:[0-9a-f]{16} [rcb](?: [0-9]{1,12}){4}\n){1,1000})")
+_LINES: Final = re.compile(r"(lasting\n)?((?:[0-9a-f]{16} [rcbp](?: [0-9]{1,12}){4}\n){1,1000})")
 _NUMBER: Final = re.compile(r"[0-9]{1,9}")
 
 

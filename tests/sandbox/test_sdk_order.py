@@ -175,3 +175,96 @@ def test_log_without_an_order_still_replays(akshi, testing):
 
 def draw(_number):
     return random.random()
+
+
+# Each program waits in a way that the order does not cover. `slow` is late only in the first run.
+IDENTICAL = """
+import asyncio, concurrent.futures as futures, queue, time, uuid
+ids = {}
+
+def new_id():
+    return uuid.uuid4().hex
+
+def delay(name):
+    return 0.2 if name == slow else 0
+
+async def handle(name):
+    await asyncio.sleep(delay(name))
+    ids[name] = [await akshi.step_async(new_id)]
+    ids[name].append(await akshi.step_async(new_id))
+
+def handle_in_thread(name):
+    time.sleep(delay(name))
+    ids[name] = akshi.step(new_id)
+
+async def gathered(function):
+    await asyncio.gather(*map(function, "ab"))
+
+async def in_executor(name):
+    await asyncio.get_running_loop().run_in_executor(None, handle_in_thread, name)
+
+def mapped(function):
+    with futures.ThreadPoolExecutor() as pool:
+        list(pool.map(function, "ab"))
+
+items = [4, 3, 2, 1]
+async def list_worker(name, start=lambda step: step):
+    while items:
+        item = items.pop()
+        ids[item] = await start(akshi.step_async(new_id))
+        await asyncio.sleep(delay(name) if item <= 2 else 0.4)
+
+jobs = queue.Queue()
+jobs.put("x"), jobs.put("y")
+def queue_worker(name):
+    time.sleep(delay(name))
+    item = jobs.get()
+    ids[item] = akshi.step(new_id)
+"""
+FAN_OUTS = [
+    "asyncio.run(gathered(handle))",
+    "asyncio.run(gathered(lambda name: asyncio.to_thread(handle_in_thread, name)))",
+    "asyncio.run(gathered(in_executor))",
+    "mapped(handle_in_thread)",
+]
+WORKERS = [
+    "asyncio.run(gathered(list_worker))",
+    "asyncio.run(gathered(lambda name: list_worker(name, asyncio.create_task)))",
+    "mapped(queue_worker)",
+]
+
+
+def ids_of_each_run(akshi, testing, call, *, edit_order=str, added_lines=""):
+    runs = []
+
+    def answer(_task):
+        names = {"akshi": akshi, "__name__": "program", "slow": "b" if runs else "a"}
+        exec((added_lines if runs else "") + IDENTICAL + call, names)
+        runs.append(names["ids"])
+        try:
+            akshi.approval("book")
+        finally:
+            host._steps.order = edit_order(host._steps.order)
+        return "done"
+
+    host = testing.host(approves=True)
+    assert testing.ask(akshi.agent(answer)) == "done"
+    return runs
+
+
+@pytest.mark.parametrize("call", FAN_OUTS + WORKERS)
+def test_identical_steps_stay_with_their_work_if_a_replay_begins_them_in_another_order(
+    akshi, testing, call
+):
+    first, replay = ids_of_each_run(akshi, testing, call)
+    assert replay == first
+
+
+def without_pairs(order):
+    return "".join(line for line in order.splitlines(keepends=True) if " p " not in line)
+
+
+@pytest.mark.parametrize("change", [{"edit_order": without_pairs}, {"added_lines": "\n" * 100}])
+def test_identical_steps_without_a_matching_pair_get_the_stored_results(akshi, testing, change):
+    first, replay = ids_of_each_run(akshi, testing, "mapped(handle_in_thread)", **change)
+    assert sorted(replay.values()) == sorted(first.values())

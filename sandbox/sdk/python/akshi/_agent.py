@@ -27,6 +27,7 @@ from akshi._declaration import check_declaration
 from akshi._files import _compact, _loaded, _written, files
 from akshi._first_read import _as_first_read
 from akshi._host import Cancellation, _fault, _is_library_value, _named, _plain, runtime
+from akshi._strands import begin_root_strand
 
 _SCHEMA_QUERY = '{"schemas":true}'  # the node passes this in place of a task
 _FAILURES = (BadInput, Cancelled, GiveUp, Fault, Err)  # any other exception is a bug
@@ -97,6 +98,7 @@ def agent(answer: Callable[..., object]) -> type:
             runtime.state().attached.clear()
             runtime.state().suspect_replies.clear()
             runtime.state().step_counts.clear()
+            begin_root_strand()
             runtime.state().cancellation = Cancellation()
             arguments: list[object] = [given]
             if signature:

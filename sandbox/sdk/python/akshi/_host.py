@@ -39,7 +39,7 @@ class SdkState:
         self.stored_bodies: dict[bytes, str] = {}
         # The `_letters` of the model replies that name a host under akshi.internal.
         self.suspect_replies: set[bytes] = set()
-        self.step_counts: dict[str, Iterator[int]] = {}  # numbers the steps that are identical
+        self.step_counts: dict[str, Iterator[int]] = {}  # numbers the identical steps in tier 1
         # In tier 1, the `unknown` faults of the tries that a later one has made good, by `id`.
         self.forgiven_faults: dict[int, object] = {}
         self.has_order = False  # an earlier run may have recorded the order of its results

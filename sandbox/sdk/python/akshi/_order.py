@@ -15,6 +15,27 @@ The order of the returns is not enough, for three reasons:
 - A call can be cancelled, as by `wait_for`. That takes a turn like a result. In a replay, the call
   never returns, and its timer cancels it again. A timer can also fire too early in a replay, so a
   call that had returned puts off a cancellation until it has returned again.
+
+`Order` holds the state of one run and makes the decisions, but never waits for a turn. Its `pause_`
+methods return how long to sleep before asking again, or None to go on. `OrderedTurn` is the `with`
+block around one call, and does that sleeping, in a thread or a coroutine. Such polling is needed
+because Python has no event for "the other threads are at rest". A call goes through these stages:
+
+1. `enter` gives the call a key, from its name and the number of earlier calls with that name. If an
+   earlier run has recorded that key, the call is *recorded*, and otherwise it is *new*.
+2. The call goes to the node. If it is a step without a stored outcome, `pause_before_running` holds
+   its body back until the replay has caught up.
+3. `pause_before_ending` holds the result back until the call's turn. `_take` then moves on to the
+   next turn, and saves a line if the call is new.
+4. `leave` wakes the call whose turn is next.
+
+Suppose that the steps A and B begin together, and B ends first. The first run saves "B has turn 0"
+and "A has turn 1". In a replay, A's result arrives first, and waits in stage 3 until B has returned
+and its caller has come to rest.
+
+A call *lasts* if it is a step, decision, question or sleep. Only a task with such a call is likely
+to run again, so no other task saves its lines. `_pairing` decides which of several identical steps
+a call is, before it gets here.
 """
 
 import asyncio
@@ -22,7 +43,7 @@ import hashlib
 import json
 import threading
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from contextvars import copy_context
@@ -36,11 +57,15 @@ from wit_world.imports import http_fetch as _http_fetch
 
 from akshi._activity import busy_at, has_callbacks, has_timeout, own_threads
 from akshi._host import SdkState, Turn, _has_turn, _threads, runtime
+from akshi._pairing import Pairing
+from akshi._strands import next_path
 
 _ORIGIN = "http://task.akshi.internal/"
 _RETURNED = "r"
 _CANCELLED = "c"
 _BEGAN = "b"  # takes no turn, and only records `begun`
+_PAIRED = "p"  # takes no turn, and records who got which of several identical steps
+_KEY_CHARS = 16
 _LINES_PER_CALL = 1_000
 # A loop that reports progress can time out for hours, and a replay must not take that long.
 _TIMEOUTS_MAX = 3
@@ -80,8 +105,11 @@ class Order:
         self._keys: dict[int, str] = {}  # by turn
         self._recorded_turns = self._recorded_begun = self._recorded_ms = 0
         self._is_loaded = not state.has_order
-        self._next = self._begun = self._timeouts = 0
+        self._next = 0  # the turn that is given out next
+        self._begun = 0  # the number of lasting calls that have entered
+        self._timeouts = 0  # of `state.timeouts`, the number that earlier turns account for
         self._counts: Counter[str] = Counter()
+        self._pairings: defaultdict[str, Pairing] = defaultdict(Pairing)  # by the steps' hash
         self._open: dict[str, OrderedTurn] = {}
         self._queue: dict[OrderedTurn, None] = {}  # the new results, oldest first
         self._starting: dict[OrderedTurn, int | None] = {}  # with each call's thread, if it has one
@@ -91,16 +119,32 @@ class Order:
         self._started_s = self._progress_s = time.monotonic()
         self._patience_s = _STALL_S
 
+    def number_step(self, digest: str) -> int:
+        """Return a new step's number among those with the hash `digest`. See `_pairing`.
+
+        The step's `enter` saves the pairs, so the node has them before the step begins.
+        """
+        key = digest[:_KEY_CHARS]
+        path = next_path(key)
+        with self._lock:
+            self._load()
+            number, pairs = self._pairings[key].take(path)
+            self._unsaved += [f"{key} {_PAIRED} {count} {owner} 0 0\n" for count, owner in pairs]
+            return number
+
     def enter(self, turn: OrderedTurn, name: str) -> None:
         with self._lock:
             self._load()
             self._counts[name] += 1
-            turn.key = hashlib.sha256(f"{name} {self._counts[name]}".encode()).hexdigest()[:16]
+            digest = hashlib.sha256(f"{name} {self._counts[name]}".encode()).hexdigest()
+            turn.key = digest[:_KEY_CHARS]
             turn.record = self._records.get(turn.key)
-            if self._open:
+            if self._open:  # if several are open, they have all been marked already
                 turn.has_overlapped = next(iter(self._open.values())).has_overlapped = True
             if turn.lasts:
                 self._begun += 1
+                # This call may follow a sleep, while another call is still open. Without a line,
+                # a replay could return that call's result before this one has begun.
                 is_late = time.monotonic() - self._progress_s > _TOGETHER_S
                 if self._open and is_late and self._begun > self._recorded_begun:
                     self._note(turn, _BEGAN, 0)
@@ -162,6 +206,7 @@ class Order:
         return self._next >= self._recorded_turns and self._begun >= self._recorded_begun
 
     def _pause_of_new(self, turn: OrderedTurn) -> float | None:
+        """Let new results return in their order of arrival, after all recorded turns."""
         self._queue[turn] = None
         if not self._is_free(turn):
             return _IDLE_S
@@ -173,6 +218,7 @@ class Order:
         return self._settling_pause(turn)
 
     def _pause_of_recorded(self, turn: OrderedTurn, record: _Record) -> float | None:
+        """Hold a result back until everything that preceded it in the record has happened again."""
         if record.kind == _CANCELLED and not turn.is_cancelled:
             return _TOGETHER_S if record.turn == self._next else _IDLE_S
         if record.turn != self._next:
@@ -187,7 +233,13 @@ class Order:
         return None
 
     def _settling_pause(self, turn: OrderedTurn) -> float | None:
-        """Return a pause while the task is still acting on the turn before."""
+        """Return a pause while the task is still acting on the turn before.
+
+        It waits for three things in order: the other coroutines of the call's loop, calls that are
+        on their way to the node, and other threads. Each wait is bounded, since code may compute or
+        poll for ever. A thread that still looks busy after that is probably blocked in a library,
+        so its place is remembered, and no later turn waits for it there.
+        """
         if turn.loop is not None and turn.rounds < _ROUNDS_MAX and has_callbacks(turn.loop):
             turn.rounds += 1
             return 0
@@ -210,6 +262,7 @@ class Order:
         return None
 
     def _take(self, turn: OrderedTurn) -> None:
+        """Give `turn` the next turn, and record it unless a replay cannot get it wrong."""
         timeouts = self._state.timeouts - self._timeouts
         if turn.record is not None:
             self._timeouts += min(timeouts, turn.record.timeouts)
@@ -257,6 +310,9 @@ class Order:
         while not self._is_loaded:
             page = json.loads(_post("read-order", str(start)))
             for key, kind, *numbers in map(str.split, page["lines"].splitlines()):
+                if kind == _PAIRED:
+                    self._pairings[key].load(int(numbers[0]), int(numbers[1]))
+                    continue
                 turn, begun, timeouts, at_ms = map(int, numbers)
                 self._recorded_begun = max(self._recorded_begun, begun)
                 self._recorded_ms = max(self._recorded_ms, at_ms)
@@ -340,6 +396,7 @@ class OrderedTurn(Turn):
             await self._sleep(pause)
 
     async def awaited[ResultT](self, call: Callable[[], ResultT]) -> ResultT:
+        """Make a blocking call in a thread. If its result is needed, put a cancellation off."""
         if not (self._must_return or self._abandon):  # a step must know whether it has begun
             if self.lasts:
                 self._order.note_start(self, None)
@@ -412,6 +469,7 @@ class OrderedTurn(Turn):
             self._sleeper.set_result(None)
 
     def _end(self) -> None:
+        """Deliver a cancellation that arrived during the call, now that the call has its turn."""
         if not self.is_cancelled:
             return
         if self._must_return and self.loop is not None:

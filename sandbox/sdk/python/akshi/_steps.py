@@ -3,7 +3,6 @@
 import copy
 import hashlib
 import inspect
-import itertools
 import json
 import sys
 import time
@@ -26,7 +25,7 @@ from akshi._step_identity import defined_as, identity_of, name_of
 from akshi._step_tries import Tries
 from akshi._step_values import rebuilt, rebuilt_error, stored, stored_error
 from akshi._task import task
-from akshi._turns import _turn
+from akshi._turns import _step_count, _turn
 
 _ORIGIN = "http://task.akshi.internal/"
 _OUTCOME_BYTES_MAX = (512 << 10) - 16  # a request's body, less the step's number
@@ -148,7 +147,7 @@ class _Step:
         except TypeError as error:
             raise TypeError(f"the step {self._name} must return data: {error}") from None
         digest = hashlib.sha256(identity.encode()).hexdigest()
-        count = next(runtime.state().step_counts.setdefault(digest, itertools.count()))
+        count = _step_count(digest)
         label = "".join(letter for letter in self._name if letter.isalnum() or letter == "_")
         self._key = f"{label[:64] or 'step'} {digest} {count}"
         self._half_done = f"the step {self._name} ({digest[:8]} {count}) had acted, but not ended"

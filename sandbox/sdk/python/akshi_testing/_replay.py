@@ -206,6 +206,8 @@ class StepLog:
             if hasattr(hooks, "raise_if_ended"):
                 hook("raise_if_ended", log.raise_if_parked)
                 stack.enter_context(importlib.import_module("akshi._activity").count_timeouts())
+            if hasattr(import_sdk(), "_strands"):
+                stack.enter_context(importlib.import_module("akshi._strands").follow_strands())
             yield
 
     def is_busy(self, waiting: set[int]) -> bool:

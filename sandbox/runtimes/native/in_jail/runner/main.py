@@ -27,6 +27,7 @@ from akshi._agent import _FAILURES, _SCHEMA_QUERY, _why
 from akshi._bugs import is_bug
 from akshi._host import SdkState, runtime
 from akshi._places import inherit_places
+from akshi._strands import follow_strands
 
 from sandbox.hostcall import Answer, FrameKind, GuestReturned, Run
 from sandbox.runtimes.native.in_jail.runner import calls, idleness, replayed_output
@@ -96,6 +97,7 @@ def _install_hooks() -> None:
     akshi_agent._tag_requests()
     akshi_agent._propagate_task_ids()
     inherit_places()
+    follow_strands()
     akshi_agent._allow_many_threads()
     os.register_at_fork(after_in_child=_disconnect)
     # Agents may rely on `fork`. Unlike `set_start_method`,
