@@ -130,12 +130,14 @@ class Query:
         return cls(journal, tests, field, is_descending, checked, keeps_null, digest, key_of)
 
     @classmethod
-    def of_search(cls, journal: str, field: str, text: str, *, order_by: str = "") -> Self:
+    def of_search(
+        cls, journal: str, field: str, text: str, *, order_by: str = "", has_decimals: bool = False
+    ) -> Self:
         """Return the query for a typed search (`search.py`). Without `text`, all records match."""
         if not text:
             return cls.of(journal, order_by=order_by)
         query = cls.of(journal, [(field, "prefix", text)], order_by=order_by)
-        search = TypedSearch.of(text)
+        search = TypedSearch.of(text, has_decimals=has_decimals)
         condition = FieldCondition(field, SHOWS, search, search.matches)
         return replace(query, conditions=(condition,), digest=f"{SHOWS}:{query.digest}")
 

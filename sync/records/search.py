@@ -1,13 +1,16 @@
 """Match values against what a person types into a table's search box, without I/O.
 
 A person sees "10", and not whether it is a number, text or an item of a list. So the typed text is
-read in every plausible way, and each value is judged on its own, whatever the other records hold.
+read in every plausible way, and a column may mix all these types.
 
 Both sides become keys. A value matches if it has a key that starts with `start`, or
 that is among the `wholes`. An index holds the same keys, with long ones shortened.
 
 Amounts are stored as decimal text, and look like any other number in a table. So they match only as
 a whole: "1" finds "1.00", but not "14.10". A leading zero marks a code, which matches like text.
+
+A record does not store the type that it was imported with, so "69001" may be an amount or a postal
+code. Only its column can tell: digits alone are an amount if some text there has a fraction.
 """
 
 import json
@@ -37,19 +40,21 @@ class TypedSearch(NamedTuple):
     start: bytes
     wholes: frozenset[bytes]
     is_shortened: bool
+    has_decimals: bool
 
     @classmethod
-    def of(cls, typed: str) -> Self:
+    def of(cls, typed: str, *, has_decimals: bool = False) -> Self:
+        """Read `typed`. `has_decimals` says that the column has text such as "14.10"."""
         text = _plain(typed)
         wholes = {_ITEM + text.encode()}
         if text in _BOOLEANS:
             wholes.add(order_key(_BOOLEANS[text]))
         wholes.update(key for key in map(order_key, _spellings(text)) if key.startswith(NUMBER))
         start = _plain(typed.removesuffix("…") or typed)  # a table shortens a long cell
-        return cls(TEXT + start.encode(), frozenset(wholes), typed.endswith("…"))
+        return cls(TEXT + start.encode(), frozenset(wholes), typed.endswith("…"), has_decimals)
 
     def matches(self, value: Any) -> bool:
-        if _is_amount(value) and not self.is_shortened:
+        if _spells_number(value) and ("." in value or self.has_decimals) and not self.is_shortened:
             return order_key(value) in self.wholes
         return any(key in self.wholes or key.startswith(self.start) for key in search_keys(value))
 
@@ -72,7 +77,7 @@ def search_keys(value: Any) -> Iterator[bytes]:
                 yield key  # an import stores amounts as decimal text
 
 
-def _is_amount(value: Any) -> bool:
+def _spells_number(value: Any) -> bool:
     return isinstance(value, str) and number_of(value) is not None and not _CODE.match(value)
 
 

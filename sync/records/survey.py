@@ -4,8 +4,12 @@ from typing import Final
 
 from sync.sql import SqlConnection
 
+type FieldCounts = tuple[str, int, int, int]
+
 _FIELD_USES: Final = """
-    SELECT key, sum(type != 'null') AS used, sum(type = 'text')
+    SELECT key, sum(type != 'null') AS used, sum(type = 'text'),
+        sum(type = 'text' AND atom GLOB '*[0-9].[0-9]*' AND NOT ltrim(atom, '-') GLOB '*[^0-9.]*'
+            AND NOT atom GLOB '*.*.*')
     FROM journal_records r INDEXED BY journal_records_change, json_each(r.value)
     WHERE journal = ? AND change > ? GROUP BY key ORDER BY used DESC, key LIMIT ?"""
 _FIELD_TYPES: Final = """
@@ -43,8 +47,8 @@ _IS_STORED: Final = (
 
 def field_uses(
     database: SqlConnection, journal: str, after_change: int, limit: int
-) -> list[tuple[str, int, int]]:
-    """Return each field, how many records have it, and how many of those hold text."""
+) -> list[FieldCounts]:
+    """Return each field, and in how many records it has a value, text, and text such as "1.50"."""
     return database.rows(_FIELD_USES, (journal, after_change, limit))
 
 

@@ -13,6 +13,15 @@ if TYPE_CHECKING:
     from akshi_mesh.features.records.service import RecordService
 
 
+async def search_query(
+    records: RecordService, journal: str, field: str, text: str, *, order_by: str = ""
+) -> Query:
+    """Return the query for the records whose `field` shows `text`. See `sync.records.search`."""
+    uses = await records.summaries.field_uses(journal) if text else []
+    has_decimals = any(use["name"] == field and use["decimals"] for use in uses)
+    return Query.of_search(journal, field, text, order_by=order_by, has_decimals=has_decimals)
+
+
 async def table_page(
     records: RecordService, query: Query, *, after: str | None, before: str | None, limit: int
 ) -> TablePage:

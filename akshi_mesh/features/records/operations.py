@@ -146,11 +146,15 @@ class JournalSummary(TypedDict):
 
 
 class FieldUse(TypedDict):
-    """About how many records have a value in a field, and how many of those values are text."""
+    """About how many records have a value in a field, and how many of those values are text.
+
+    `decimals` counts the texts that spell a number with a fraction.
+    """
 
     name: str
     records: int
     texts: int
+    decimals: int
 
 
 class TablePage(TypedDict):
@@ -546,28 +550,31 @@ async def browse(
 
     Without `text`, all records match. Without `field`, `text` is a whole ID.
     """
-    from akshi_mesh.features.records.browsing import table_page
-    from sync.records.conditions import Query
+    from akshi_mesh.features.records.browsing import search_query, table_page
 
     if text and not field:
         found = await get.function(records, OWNER, journal, text)
         shown = [found["record"]] if found["record"] else []
         return TablePage(records=shown, before=None, after=None, notes=notes_to_show(found))
-    query = Query.of_search(journal, field, text, order_by=order_by)
-    query = dataclasses.replace(query, conflicts=conflicts)
-    return await records.full_disk.read(
-        lambda source: table_page(source, query, after=after, before=before, limit=limit)
-    )
+
+    async def read(source: RecordService) -> TablePage:
+        query = await search_query(source, journal, field, text, order_by=order_by)
+        query = dataclasses.replace(query, conflicts=conflicts)
+        return await table_page(source, query, after=after, before=before, limit=limit)
+
+    return await records.full_disk.read(read)
 
 
 @operations.reads(timeout_s=PATIENT_S)
 async def count_browsed(records: RecordService, journal: str, field: str, text: str) -> RecordCount:
     """Count the records that `browse` finds in a field."""
-    from sync.records.conditions import Query
+    from akshi_mesh.features.records.browsing import search_query
 
-    query = Query.of_search(journal, field, text)
-    redaction = records.journals.redaction_for(OWNER)
-    return await records.full_disk.read(lambda source: source.queries.count(query, redaction))
+    async def read(source: RecordService) -> RecordCount:
+        query = await search_query(source, journal, field, text)
+        return await source.queries.count(query, records.journals.redaction_for(OWNER))
+
+    return await records.full_disk.read(read)
 
 
 @operations.reads(timeout_s=PATIENT_S)

@@ -15,7 +15,7 @@ from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import FieldUse, JournalSummary, RecordTally
 from sync.records.index import RecordIndex
 from sync.records.positions import last_change
-from sync.records.survey import count_records, field_uses
+from sync.records.survey import FieldCounts, count_records, field_uses
 from sync.sql import SqlConnection
 
 if TYPE_CHECKING:
@@ -26,12 +26,12 @@ FIELDS_MAX: Final = 500  # listed for one journal; a peer chooses the fields
 RECOUNT_SHARE: Final = 0.01  # of a journal's changes, after which all its fields are counted again
 
 
-class _FieldCounts(NamedTuple):
+class _CountedFields(NamedTuple):
     """The rows of `_FIELD_USES` for a whole journal, and the state that they were counted in."""
 
     change: int
     removals: int
-    rows: list[tuple[str, int, int]]
+    rows: list[FieldCounts]
 
 
 @dataclass(eq=False, repr=False)
@@ -40,7 +40,7 @@ class RecordSummaries:
 
     records: RecordService
     _cached: dict[str, tuple[object, RecordTally]] = field(default_factory=dict, init=False)
-    _fields: dict[str, _FieldCounts] = field(default_factory=dict, init=False)
+    _fields: dict[str, _CountedFields] = field(default_factory=dict, init=False)
 
     async def summary(self, journal: str, wait_s: float) -> JournalSummary:
         journals = self.records.journals
@@ -80,22 +80,27 @@ class RecordSummaries:
             is_recent = known is not None and 0 <= change - known.change < change * RECOUNT_SHARE
             if known is None or known.removals != removals or not is_recent:
                 rows = await in_snapshot(partial(_count_fields, journal, 0))
-                known = self._fields[journal] = _FieldCounts(change, removals, rows)
+                known = self._fields[journal] = _CountedFields(change, removals, rows)
                 self._fields = dict(list(self._fields.items())[-CACHED_MAX:])
             newer = await in_snapshot(partial(_count_fields, journal, known.change))
             if removals == index.removals():  # or else a name may have been erased meanwhile
                 return self._added_up([*known.rows, *newer])
 
-    def _added_up(self, rows: list[tuple[str, int, int]]) -> list[FieldUse]:
+    def _added_up(self, rows: list[FieldCounts]) -> list[FieldUse]:
         redaction = self.records.journals.redaction_for(OWNER)
         used = Counter[str]()
         texts = Counter[str]()
-        for stored_name, used_count, text_count in rows:
+        decimals = Counter[str]()
+        for stored_name, used_count, text_count, decimal_count in rows:
             name = redaction.data(stored_name)
             used[name] += used_count
             texts[name] += text_count
+            decimals[name] += decimal_count
         names = sorted(used, key=lambda name: (-used[name], name))[:FIELDS_MAX]
-        return [FieldUse(name=name, records=used[name], texts=texts[name]) for name in names]
+        return [
+            FieldUse(name=name, records=used[name], texts=texts[name], decimals=decimals[name])
+            for name in names
+        ]
 
     def _index(self, journal: str) -> RecordIndex | None:
         """Return None for a journal of plain entries, and for one that `keep` trims."""
@@ -122,7 +127,7 @@ class RecordSummaries:
         return tally
 
 
-def _count_fields(journal: str, since: int, database: SqlConnection) -> list[tuple[str, int, int]]:
+def _count_fields(journal: str, since: int, database: SqlConnection) -> list[FieldCounts]:
     return field_uses(database, journal, since, FIELDS_MAX)
 
 

@@ -111,6 +111,8 @@ async def test_every_shown_value_finds_its_record_and_the_export_agrees(seed, mo
     monkeypatch.setattr(planner, "FEW_KEYS", [1, 3, 2_000][seed % 3])  # each plan of a query
     values = [any_value(draw)] * 6 + [any_value(draw) for _ in range(24)]
     values = json.loads(json.dumps(values, sort_keys=True))  # as they are stored
+    texts = [value for value in values if isinstance(value, str)]
+    has_decimals = any(re.fullmatch(r"-?[0-9]+\.[0-9]+", text) for text in texts)
     async with table_of({"v": value} for value in values) as browser:
         shown = await all_cells(browser, await browser.ask(TABLE))
         assert len(shown) == len(values)
@@ -118,8 +120,8 @@ async def test_every_shown_value_finds_its_record_and_the_export_agrees(seed, mo
             page = await search(browser, text)
             found = list(await all_cells(browser, page))
             assert {key for key in shown if shown[key] == text} <= set(found), text
-            unindexed = filter(lambda at: TypedSearch.of(text).matches(values[at]), range(30))
-            assert found == [f"r{at:03}" for at in unindexed], text
+            matches = TypedSearch.of(text, has_decimals=has_decimals).matches
+            assert found == [f"r{at:03}" for at in range(30) if matches(values[at])], text
             assert f">{len(found)} of 30 records<" in page.text
             export = await press(browser, page, "Export the matches", format="jsonl")
             assert [json.loads(line)["id"] for line in export.text.split("\n")[:-1]] == found
@@ -158,6 +160,16 @@ async def test_shown_value_finds_exactly_the_equal_ones_and_text_its_continuatio
         for text in sorted(set(shown.values())):
             expected = [key for key, cell in shown.items() if holds(parse(cell), parse(text))]
             assert list(cells(await search(browser, text))) == expected, text
+
+
+async def test_digits_match_by_their_start_unless_their_column_has_decimals():
+    rows = [("69001", "69"), ("69", "690"), ("75069", "69.00"), ("69120", "69.50")]
+    async with table_of({"zip": code, "cost": cost} for code, cost in rows) as browser:
+        for column, expected in (("zip", ["r000", "r001", "r003"]), ("cost", ["r000", "r002"])):
+            page = await search(browser, "69", column)
+            assert list(cells(page, column)) == expected
+            export = await press(browser, page, "Export the matches", format="jsonl")
+            assert [json.loads(line)["id"] for line in export.text.splitlines()] == expected
 
 
 def test_long_number_is_found_by_its_shortened_cell():
