@@ -11,7 +11,7 @@ Only a few requests per agent are shown at a time. The rest wait in a `QuestionQ
 """
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final, NoReturn
 
@@ -102,6 +102,7 @@ class LocalApprovals:
         # For each open request that was carried over, the subject hash that its call has now.
         self._carried: dict[str, bytes] = {}
         self._changed = Signal()
+        self._is_recheck_due = False
         self._listeners: list[Callable[[Approval], object]] = []
         self._unreported: set[str] = set()  # ids that `run` has yet to report to the listeners
 
@@ -125,6 +126,8 @@ class LocalApprovals:
         while True:
             try:
                 self._report_closed()
+                if self._is_recheck_due:
+                    self.withdraw_revoked()
                 self.expire()
                 self._call_queued()
                 pause_s = self._pause_s()
@@ -279,11 +282,20 @@ class LocalApprovals:
 
         If that cannot be stored, they stay open, and the gate refuses them after an approval.
         """
+        self._is_recheck_due = False
         with contextlib.suppress(StorageUnavailable, AuditUnavailable):
-            if rows := list(filter(self.is_revoked, self.table.open())):
-                with self._changes() as changed:
-                    now_ms = self.clock.ms()
-                    changed += [self._keep(row.withdrawn(REVOKED, now_ms=now_ms)) for row in rows]
+            self._withdraw_if_revoked(self.table.open())
+
+    def recheck_soon(self) -> None:
+        """Have `run` call `withdraw_revoked`. This may be called within a transaction."""
+        self._is_recheck_due = True
+        self._changed.notify()
+
+    def _withdraw_if_revoked(self, approvals: Iterable[Approval]) -> None:
+        if rows := list(filter(self.is_revoked, approvals)):
+            with self._changes() as changed:
+                now_ms = self.clock.ms()
+                changed += [self._keep(row.withdrawn(REVOKED, now_ms=now_ms)) for row in rows]
 
     def has_unused(self, task_id: bytes, number: int) -> bool:
         """See `ApprovalPort.has_unused`."""
@@ -348,6 +360,8 @@ class LocalApprovals:
             StoreError, AuditUnavailable: The vote could not be stored, and does not count.
         """
         self.expire()
+        if (asked := self.table.get(id)) and asked.is_open:
+            self._withdraw_if_revoked([asked])  # a sender's grant can also end without an event
         with self._changes() as changed:
             row = self.table.get(id)
             if row is None:

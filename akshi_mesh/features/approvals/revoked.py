@@ -1,4 +1,4 @@
-"""Find the open approval requests whose calls their agents may no longer make."""
+"""Find the open approval requests whose calls their agents or senders may no longer make."""
 
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -7,21 +7,24 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.features.approvals.rules import scope_of
 from akshi_mesh.features.approvals.views import ApprovalViews
+from identity.keys import Did
 from identity.trust import Capability
-from sandbox.agent_spec import AgentSpec, fingerprint
+from sandbox.agent_spec import AgentSpec, fingerprint, mount_name
 from sandbox.capabilities.a2a import AgentAddress
 from sandbox.capabilities.base import Resolve
 from sandbox.capabilities.standing import grounds
 from sandbox.errors import MalformedInput
+from sandbox.ports import TaskRun
 from sandbox.rules.approvals import Approval, digest_of
 from sandbox.rules.endpoint import METHODS, Url
+from sandbox.rules.permissions import Permissions, Use, refusal
 
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
 
 def is_revoked(node: NodeContext, views: ApprovalViews, approval: Approval) -> bool:
-    """Return whether the agent has lost the permission for a request since it was made."""
+    """Return whether the agent or a sender of its task has lost the permission for a request."""
 
     def resolve(petname: str) -> str | None:
         trusted = node.trust.store.by_petname(petname)
@@ -30,9 +33,50 @@ def is_revoked(node: NodeContext, views: ApprovalViews, approval: Approval) -> b
     # Decisions and deployments have no policy hash, and need no permission of the agent.
     policy_hash = approval.subject.policy_hash
     agent = node.agents.get(approval.subject.agent)
-    if not policy_hash or agent is None or policy_hash == digest_of(fingerprint(agent)):
+    if not policy_hash or agent is None:
+        return False
+    parties = _parties_of(node, approval)
+    if parties and refusal(parties, _use_of(views.find(approval.id), approval)):
+        return True
+    if policy_hash == digest_of(fingerprint(agent)):
         return False
     return has_lost_permission(views.find(approval.id), agent, resolve=resolve)
+
+
+def _parties_of(node: NodeContext, approval: Approval) -> list[Permissions]:
+    """Return the current permissions of those who sent the request's task.
+
+    A party that has lost all access is left out. Its tasks are cancelled anyway, or else they wait
+    for the renewal of its membership, after which the request is still good.
+    """
+    task = node.tasks.received.get(approval.task_id)
+    if task is None or node.ports.permissions is None:
+        return []
+    run = TaskRun(
+        id=task.id,
+        agent=task.agent,
+        sender=task.chain[-1] if task.chain else str(Did(task.peer)),
+        originator=approval.subject.originator,
+        chain=task.chain,
+        message_json="",
+        expires_ms=task.expires_ms,
+        scope=task.scope,
+    )
+    return [party for party in node.ports.permissions.permissions(run) if party.gone is None]
+
+
+def _use_of(info: ApprovalInfo, approval: Approval) -> Use:
+    """Rebuild `HostCall.use` for a request. In doubt, permission for any target is enough."""
+    capability = approval.subject.capability
+    target = approval.target
+    if capability is Capability.HTTP_FETCH:
+        with suppress(Denied, MalformedInput):  # the request is cut, or is for a bucket
+            method = scope_of(info).partition(" ")[0]
+            return Use(capability, url=Url.parse(target), method=method)
+        return Use(capability, is_any=True)
+    if capability is Capability.FILESYSTEM and target:
+        target = mount_name(target)
+    return Use(capability, target, is_any=target in ("", "*"), is_payment=bool(info["price"]))
 
 
 def has_lost_permission(info: ApprovalInfo, agent: AgentSpec, *, resolve: Resolve) -> bool:

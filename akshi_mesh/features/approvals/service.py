@@ -355,6 +355,8 @@ def build(node: NodeContext) -> ApprovalService:
     node.runs.append(service.run)
     node.warnings.append(service.operators.warnings)
     node.trust.listen(lambda *_: service.notify_new_operators())
+    node.trust.listen(lambda *_: service.local.recheck_soon())
+    node.trust.members.listen(lambda _: service.local.recheck_soon())
     node.follow(lambda config: service.change(config.approval))
     node.follow(lambda _: service.local.withdraw_revoked(), after_agents=True)
     node.agent_added.append(lambda _: service.local.withdraw_revoked())
