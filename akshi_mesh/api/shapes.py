@@ -85,6 +85,7 @@ class PeerInfo(TypedDict):
         next_try_s: Time until the next dial, or null if the peer has to connect to this node.
         address_from: How the address was discovered, or null if the owner configured it.
         offers: Journals that the peer offers and this node has neither accepted nor declined.
+        read_only_offers: The `offers` that would not let this node write.
         refused_journals: Journals in which the peer refuses this node's entries.
         release: The release that the peer reported on its last link.
         lacks: Features that the peer's release does not support.
@@ -127,6 +128,7 @@ class PeerInfo(TypedDict):
     bytes_out: int
     tasks: TaskCounts
     offers: list[str]
+    read_only_offers: NotRequired[list[str]]
     release: str | None
     lacks: list[str]
     upgrade: str
@@ -251,7 +253,8 @@ class JournalInfo(TypedDict):
     sync it after `journal accept`. `shares` lists everyone who may sync it, connected or not.
     `scope` is only the setting in runtime.toml, and is "local" if there is none.
     `is_kept_local` is set if runtime.toml says "local", which rules out sharing. `ended_by` lists
-    the peers that once synced it, and have ended their share.
+    the peers that once synced it, and have ended their share. `read_only_from` lists the peers in
+    `offered_by` whose offer is read-only.
     """
 
     name: str
@@ -265,6 +268,7 @@ class JournalInfo(TypedDict):
     warnings: NotRequired[list[JournalGap]]
     is_kept_local: NotRequired[bool]
     ended_by: NotRequired[list[str]]
+    read_only_from: NotRequired[list[str]]
 
 
 class SandboxInfo(TypedDict):

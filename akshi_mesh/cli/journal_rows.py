@@ -9,6 +9,13 @@ def scope_of(journal: JournalInfo) -> str:
     return "shared" if is_shared_anyway else journal["scope"]
 
 
+def offers_of(journal: JournalInfo) -> str:
+    """Return a phrase such as "offered by ann, bob (read-only)", or "" if there is no offer."""
+    read_only = journal.get("read_only_from", ())
+    names = [f"{name} (read-only)" if name in read_only else name for name in journal["offered_by"]]
+    return f"offered by {', '.join(names)}" if names else ""
+
+
 def shares_of(journal: JournalInfo) -> str:
     """Return a phrase such as "with own devices, bob (read-only)", or "" if there is no share."""
     names = _shared_with(journal)

@@ -23,7 +23,9 @@ def peer_row(peer: PeerInfo) -> tuple[str, ...]:
         state = f"{state}; {older}"
     queued = peer["tasks"]["queued"]
     waiting = f"{human.plural(queued, 'task')} queued" if queued else "-"
-    offers = f"offers {', '.join(peer['offers'])}" if peer["offers"] else ""
+    read_only = peer.get("read_only_offers", ())
+    names = [f"{name} (read-only)" if name in read_only else name for name in peer["offers"]]
+    offers = f"offers {', '.join(names)}" if names else ""
     found_by = f" ({_FOUND_BY[peer['address_from']]})" if peer["address_from"] else ""
     address = f"{peer['address'] or '-'}{found_by}"
     return (peer["name"] or peer["did"], address, waiting, state, offers)

@@ -19,7 +19,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
-from akshi_mesh.cli.journal_rows import scope_of, shares_of
+from akshi_mesh.cli.journal_rows import offers_of, scope_of, shares_of
 from akshi_mesh.cli.lines import LineEnd
 from akshi_mesh.cli.note_printer import NotePrinter
 from akshi_mesh.cli.output import progress
@@ -559,7 +559,7 @@ def _row(journal: JournalInfo) -> Sequence[str]:
         human.plural(journal["logs"], "log"),
         f"{journal['frozen']} frozen" if journal["frozen"] else "",
         shares_of(journal),
-        f"offered by {', '.join(journal['offered_by'])}" if journal["offered_by"] else "",
+        offers_of(journal),
     )
 
 

@@ -17,7 +17,7 @@ from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.in_flight import note_in_flight_calls
-from akshi_mesh.cli.journal_rows import scope_of, shares_of
+from akshi_mesh.cli.journal_rows import offers_of, scope_of, shares_of
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.peer_rows import peer_row, print_remedies
@@ -126,7 +126,7 @@ def status(
     for journal in now["journals"]:
         entries = human.plural(journal["entries"], "entry")
         frozen = f", {journal['frozen']} frozen by a fork" if journal["frozen"] else ""
-        offered = f", offered by {', '.join(offers)}" if (offers := journal["offered_by"]) else ""
+        offered = f", {text}" if (text := offers_of(journal)) else ""
         shares = f", {text}" if (text := shares_of(journal)) else ""
         has = entries + frozen + shares + offered
         output.print_table([(journal["name"], scope_of(journal), has)], indent="journal  ")

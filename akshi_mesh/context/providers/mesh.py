@@ -217,6 +217,9 @@ class JournalProvider(Protocol):
     def open_offers(self, peer: bytes) -> list[str]:
         """Return the journals that `peer` offers, without those that the owner has declined."""
 
+    def read_only_offers(self, peer: bytes) -> list[str]:
+        """Return the open offers under which `peer` would refuse this node's entries."""
+
     def adopt_terms(
         self, journal: str, peer: bytes, *, follows: bool, own_writers: bool, keep_erased: bool
     ) -> str:

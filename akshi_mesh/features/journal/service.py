@@ -118,6 +118,7 @@ class JournalService:
     owner_redaction: Callable[[], Redaction] = lambda: NO_REDACTION
     # Returns the notices for a read of a journal: the entries that only its peers show.
     read_notices: Callable[[str], list[Note]] = lambda _journal: []
+    is_granted: Callable[[str], bool] = lambda _: False  # whether an agent may use a journal
     unshared: UnsharedJournals | None = None  # None if the node is stopped
     sharing: JournalSharing = field(init=False)  # only set on a running node
     positions: TreePositions = field(init=False)  # only set on a running node
@@ -182,9 +183,11 @@ class JournalService:
 
         return await trio.to_thread.run_sync(answer)
 
-    def listed(self) -> list[JournalInfo]:
+    def listed(self, also: str = "") -> list[JournalInfo]:
         """Return the journals of this node, and the undeclined offers of connected peers."""
         found = {info["name"]: info for info in self.reader().journals()}
+        if also in self.scopes() or (also and self.is_granted(also)):
+            found.setdefault(also, self._empty(also))
         for name, shares in self.shares().items():
             found.setdefault(name, self._empty(name))["shares"] = shares
         announced = self.mesh.journals.peers.announced() if self.mesh else {}
@@ -194,6 +197,8 @@ class JournalService:
             for name in set(theirs) - hidden:
                 info = found.setdefault(name, self._empty(name))
                 info["shared_with" if name in mine else "offered_by"].append(self._peer_name(peer))
+            for name in self.read_only_offers(peer) if offered else ():
+                found[name].setdefault("read_only_from", []).append(self._peer_name(peer))
         for peer in sorted({*announced, *(entry.public_key for entry in self.trusted())}):
             for name in self.mesh.journals.peers.ended(peer) if self.mesh else ():
                 info = found.setdefault(name, self._empty(name))
@@ -219,6 +224,9 @@ class JournalService:
 
     def open_offers(self, peer: bytes) -> list[str]:
         return self.sharing.open_offers(peer)
+
+    def read_only_offers(self, peer: bytes) -> list[str]:
+        return self.sharing.read_only_offers(peer)
 
     def adopt_terms(
         self, journal: str, peer: bytes, *, follows: bool, own_writers: bool, keep_erased: bool

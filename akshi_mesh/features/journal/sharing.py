@@ -333,6 +333,11 @@ class JournalSharing:
         offered = self.mesh.journals.peers.offers_of(peer)
         return sorted(set(offered) - declined.of_peer(self.database, peer)) if offered else []
 
+    def read_only_offers(self, peer: bytes) -> list[str]:
+        """Return the open offers under which `peer` would refuse this node's entries."""
+        marks = self.positions.marks
+        return [name for name in self.open_offers(peer) if Mark.READ_ONLY in marks(name, peer)]
+
     def decline(self, journal: str, who: str | None) -> str:
         """Stop asking the owner about an offer, and return a message. Raises like `accept`."""
         wanted = None if who is None else self.trust.find(who)

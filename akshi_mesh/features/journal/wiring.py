@@ -217,6 +217,9 @@ def _build_unshared(node: NodeContext, service: JournalService, policy: KeeperPo
         offered=lambda: {name for _, names in engine.peers.announced().values() for name in names},
         is_declared=lambda name: name in service.scopes() or service.sharing.has_agent(name),
     )
+    service.is_granted = lambda name: any(
+        name in spec.journals_allowed or spec.owns_journal(name) for spec in node.agents.values()
+    )
     node.warnings.append(unshared.status_lines)
     node.trust.listen(lambda _before, _after: unshared.forget_decided())
     node.follow(lambda _config: unshared.forget_decided(), after_agents=True)

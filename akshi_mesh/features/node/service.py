@@ -194,6 +194,7 @@ class Peers:
             "bytes_out": link.bytes_sent if link else 0,
             "tasks": task_counts(self._mesh, key),
             "offers": self._node.journal.open_offers(key),
+            "read_only_offers": self._node.journal.read_only_offers(key),
             "release": self._mesh.support.release_of(key),
             "lacks": lacks,
             "upgrade": upgrade_hint(self._name_of(key), RELEASE) if is_outdated else "",

@@ -100,12 +100,14 @@ operations = Operations("journal")
 
 
 @operations.reads(offline=True)
-async def list_(journals: JournalService) -> list[JournalInfo]:
+async def list_(journals: JournalService, *, also: str = "") -> list[JournalInfo]:
     """List this node's journals and those that peers offer.
+
+    The journal `also` is listed even if it is empty and unshared, provided runtime.toml names it.
 
     Example: akshi-node journal list
     """
-    return journals.listed()
+    return journals.listed(also)
 
 
 @operations.changes()

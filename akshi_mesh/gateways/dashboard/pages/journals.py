@@ -36,6 +36,8 @@ async def known_journals(view: View) -> list[JournalInfo]:
     known = await view.call(operations.list_)
     name = view.path.get("name")
     if name and all(info["name"] != name for info in known):
+        known = await view.call(operations.list_, also=name)  # it may only be configured
+    if name and all(info["name"] != name for info in known):
         why = f"this node has no journal named {name[:64]!r}"
         raise NotFound(why, hint="akshi-node journal list")
     return known

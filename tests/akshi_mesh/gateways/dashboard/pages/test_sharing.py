@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 import trio
 
+from akshi_mesh.cli.journal_rows import offers_of
+from akshi_mesh.cli.peer_rows import peer_row
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import operations as node
 from akshi_mesh.features.trust import operations as trust
@@ -47,6 +49,10 @@ async def test_offer_says_whether_it_is_read_only_and_then_has_no_form(tmp_path,
         home = words(await browser.ask("/"))
         assert ("read-only" in home, "read and write it" in home) == (read_only, not read_only)
         assert ("read-only" in words(await browser.ask("/peers"))) == read_only
+        (peer,) = await shop.node.call(node.peers)
+        assert peer_row(peer)[-1] == "offers prices" + (" (read-only)" if read_only else "")
+        offered = offers_of(info_of(shop, "prices"))
+        assert offered == "offered by office" + (" (read-only)" if read_only else "")
         page = await browser.ask(page_of(office))
         assert ("read-only" in words(page)) == read_only
         await press(browser, page, "Accept", journal="prices")
@@ -163,3 +169,15 @@ async def test_unknown_journal_is_not_found(tmp_path):
         form = {"csrf": await browser.csrf("/journals"), "text": "a", "format": "csv"}
         for action in ("", "/verify", "/export"):
             assert (await browser.ask(f"/journals/itmes{action}", form=form)).status == 404
+
+
+async def test_empty_journal_that_the_configuration_names_is_found(tmp_path):
+    config = '[[journals]]\nname = "plans"\nscope = "local"\n'
+    async with nodes(tmp_path, office=config) as (office,), browsing(office) as browser:
+        page = await browser.ask("/journals/plans")
+        assert page.status == 200
+        await browser.ask(
+            "/journals/plans", form={"csrf": await browser.csrf("/tasks"), "text": "a"}
+        )
+        assert info_of(office, "plans")["entries"] == 1
+        assert (await browser.ask("/journals/plnas")).status == 404
