@@ -193,6 +193,7 @@ class AgentInfo(TypedDict):
         input_schema: The JSON Schema of a typed agent's input. `output_schema` is its result's.
         import_failure: Why a Python agent's import fails, and with it every task.
         schema_problem: Why the schemas of a typed agent could not be derived.
+        notes: The standing rules that `agents.reload` has deleted with their permissions.
     """
 
     name: str
@@ -224,6 +225,7 @@ class AgentInfo(TypedDict):
     lacks: list[Lack]
     failed_in_row: int
     reading: NotRequired[str]
+    notes: NotRequired[list[str]]
     tier: NotRequired[int]
     mcp_servers: NotRequired[list[str]]
     folders: NotRequired[list[str]]

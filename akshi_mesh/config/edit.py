@@ -48,6 +48,7 @@ class ConfigEdit:
         self._line_end = "\r\n" if "\r\n" in text else "\n"
         self._text = self._text_read = text.replace("\r\n", "\n")
         self.dropped_rules: tuple[str, ...] = ()  # the standing rules that `write` has deleted
+        self.dids: dict[str, str] = {}  # lets `write` tell which peer a standing rule is about
 
     def agent(self, name: str) -> KeyPath:
         """Return the key path of the agent `name`, such as ``("agents", 2)``.
@@ -160,7 +161,8 @@ class ConfigEdit:
             before = original.check().agents
         except UsageError:  # this edit repairs the file; a reload compares with the running agents
             return []
-        return [*stale_rules(before, after.agents), *revived_rules(original, before, after.agents)]
+        stale = stale_rules(before, after.agents, self.dids)
+        return [*stale, *revived_rules(original, before, after.agents)]
 
     def undo(self) -> None:
         """Restore the file's original contents, unless it was modified after `write`."""

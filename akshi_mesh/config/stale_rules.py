@@ -1,14 +1,14 @@
 """Delete an agent's standing rules from runtime.toml along with the permissions that they rest on.
 
-Every command that saves the file passes through here (`ConfigEdit.write`), and so does a reload,
-which finds the permissions that the owner has removed by hand.
+Every command that saves the file passes through here (`ConfigEdit.write`), and so do a reload
+and a start, which find the permissions that the owner has removed by hand.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, NamedTuple
 
 from akshi_mesh.config.labels import why_no_effect
-from identity.trust import Capability
+from identity.trust import Capability, TrustStore
 from sandbox.agent_spec import AgentSpec
 
 if TYPE_CHECKING:
@@ -23,29 +23,60 @@ class StaleRule(NamedTuple):
     text: str
 
 
-def stale_rules(before: Iterable[AgentSpec], after: Iterable[AgentSpec]) -> list[StaleRule]:
-    """Return the rules of the agents `before` that rest on a permission which they lack `after`."""
+def dids_by_name(store: TrustStore) -> dict[str, str]:
+    """Return the DID for each name by which an allowlist can refer to a trusted node."""
+    return {
+        name: str(entry.did) for entry in store for name in (entry.petname, *entry.aliases) if name
+    }
+
+
+def stale_rules(
+    before: Iterable[AgentSpec], after: Iterable[AgentSpec], dids: Mapping[str, str]
+) -> list[StaleRule]:
+    """Return the rules of the agents `before` that rest on a permission which they lack `after`.
+
+    `dids` is the result of `dids_by_name`, or empty if the trust store is not at hand.
+    """
     newer = {spec.name: spec for spec in after}
     changed = (old for old in before if newer.get(old.name, old) != old)
-    return [rule for old in changed for rule in _stale(old, newer[old.name])]
+    return [rule for old in changed for rule in _stale(old, newer[old.name], dids)]
 
 
-def _stale(old: AgentSpec, new: AgentSpec) -> Iterator[StaleRule]:
+def _stale(old: AgentSpec, new: AgentSpec, dids: Mapping[str, str]) -> Iterator[StaleRule]:
     from sandbox.capabilities.standing import is_revoked  # loaded late: few commands need it
 
-    for capability, rule in old.approval.items():
+    for rule, capability in _allow_rules(old):
+        if is_revoked(rule.text, capability, old, new, dids):
+            yield rule
+    yield from (rule for rule in _sources(old) if why_no_effect(rule.text, new))
+
+
+def rules_in_force(spec: AgentSpec, dids: Mapping[str, str]) -> Iterator[StaleRule]:
+    """Yield the rules of an agent that rest on a permission which it has."""
+    from sandbox.capabilities.standing import may_apply
+
+    for rule, capability in _allow_rules(spec):
+        if may_apply(rule.text, capability, spec, dids):
+            yield rule
+    yield from _sources(spec)
+
+
+def _allow_rules(spec: AgentSpec) -> Iterator[tuple[StaleRule, Capability | None]]:
+    for capability, rule in spec.approval.items():
         for text in rule.allow:
-            if is_revoked(text, capability, old, new):
-                yield StaleRule(old.name, ("approval", capability.value, "allow"), text)
-    if old.labels is None:
+            yield StaleRule(spec.name, ("approval", capability.value, "allow"), text), capability
+    for text in spec.labels.allow if spec.labels else ():
+        yield StaleRule(spec.name, ("labels", "allow"), text), None
+
+
+def _sources(spec: AgentSpec) -> Iterator[StaleRule]:
+    """Yield the entries of `trusted` and `public` that the agent can read."""
+    if spec.labels is None:
         return
-    for text in old.labels.allow:
-        if is_revoked(text, None, old, new):
-            yield StaleRule(old.name, ("labels", "allow"), text)
-    for key, sources in (("trusted", old.labels.trusted), ("public", old.labels.public)):
+    for key, sources in (("trusted", spec.labels.trusted), ("public", spec.labels.public)):
         for source in sources:
-            if why_no_effect(source, new) and not why_no_effect(source, old):
-                yield StaleRule(old.name, ("labels", key), source)
+            if not why_no_effect(source, spec):
+                yield StaleRule(spec.name, ("labels", key), source)
 
 
 def revived_rules(
@@ -54,7 +85,7 @@ def revived_rules(
     """Yield the rules in the file `original` for capabilities that their agents gain only now.
 
     No page or command lists such rules. An earlier release left them behind, and so does a
-    permission that was removed by hand while the node was stopped.
+    permission that was removed by hand, until the next reload or start.
     """
     newer = {spec.name: spec for spec in after}
     for old in before:

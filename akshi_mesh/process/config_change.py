@@ -14,7 +14,7 @@ before entering `changing`, because it holds the lock.
 import fcntl
 import os
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -24,9 +24,9 @@ from akshi_mesh.errors import CommandFailed, OperatorError
 if TYPE_CHECKING:  # tomlkit is slow to import, and most runs change nothing
     from akshi_mesh.config.edit import ConfigEdit
     from akshi_mesh.config.model import Config
+    from akshi_mesh.config.stale_rules import StaleRule
     from akshi_mesh.process.home import Home
     from akshi_mesh.transport.broker_url import BrokerUrl
-    from sandbox.agent_spec import AgentSpec
 
 # An edit takes milliseconds. Anyone who can read the file can also lock it, so after this timeout
 # the edit proceeds without the lock. `ConfigEdit.write` still detects concurrent changes.
@@ -55,17 +55,15 @@ def changing(path: Path) -> Iterator[ConfigEdit]:
             edit.write()
 
 
-def delete_stale_rules(
-    path: Path, running: Iterable[AgentSpec], in_file: Iterable[AgentSpec]
-) -> list[str]:
+def delete_stale_rules(path: Path, stale: Sequence[StaleRule]) -> list[str]:
     """Delete the standing rules whose permissions were removed from the file by hand. Blocks.
 
     Return a note for the owner on each rule. A file that cannot be written keeps its rules, because
     that must not hold up the revocation.
     """
-    from akshi_mesh.config.stale_rules import drop_rules, stale_rules
+    from akshi_mesh.config.stale_rules import drop_rules
 
-    if not (stale := stale_rules(running, in_file)):
+    if not stale:
         return []
     dropped = []
     outcome = "was deleted along with its permission"

@@ -5,7 +5,7 @@ may outlive its permission: the rule would apply again, unasked, once the permis
 anew, and the request would ask for consent to a call that the gate refuses anyway.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -28,22 +28,48 @@ _CAPABILITY_OF = {
 _NOTE_WRITES = ("append-note", "edit-note", "keep-file")
 
 
-def is_revoked(rule: str, capability: str | None, before: AgentSpec, after: AgentSpec) -> bool:
+def is_revoked(
+    rule: str, capability: str | None, before: AgentSpec, after: AgentSpec, dids: Mapping[str, str]
+) -> bool:
     """Return whether `after` lacks a permission on which an allow rule rested in `before`.
 
     `capability` is the rule's key in [agents.approval], or None for a rule in [agents.labels].
+    `dids` has the DIDs of the nodes whose names are known.
     """
     capability = capability or _CAPABILITY_OF.get(rule.partition(" ")[0])
     if capability is None:
         return False
-    had = grounds(before, capability, rule)
-    lost = had - grounds(after, capability, rule)
+    kept = grounds(after, capability, rule)
+    lost = grounds(before, capability, rule) - kept
     if capability == Capability.A2A:
-        # The rule may name its node by a DID and the allowlist by a name, or the reverse, and only
-        # the trust store can match those. In doubt the rule goes, which costs one more question.
-        node = rule.partition(" ")[2].partition("/")[0]
-        return node in lost if node in had else bool(lost)
+        # The rule may name its node by a DID and the allowlist by a name, or the reverse. If a name
+        # is unknown, the rule goes, which costs one more question.
+        node = _node_of(rule, dids)
+        return node not in {dids.get(name, name) for name in kept} and _may_be(node, lost, dids)
     return bool(lost)
+
+
+def may_apply(rule: str, capability: str | None, agent: AgentSpec, dids: Mapping[str, str]) -> bool:
+    """Return False if `agent` may make none of the calls of an allow rule. See `is_revoked`."""
+    capability = capability or _CAPABILITY_OF.get(rule.partition(" ")[0])
+    if capability is None:
+        return True
+    found = grounds(agent, capability, rule)
+    if capability == Capability.A2A:
+        return _may_be(_node_of(rule, dids), found, dids)
+    return bool(found)
+
+
+def _node_of(rule: str, dids: Mapping[str, str]) -> str:
+    name = rule.partition(" ")[2].partition("/")[0]
+    return dids.get(name, name)
+
+
+def _may_be(node: str, names: Iterable[str], dids: Mapping[str, str]) -> bool:
+    """Return whether `node` is among `names`, or could be because a name is unknown."""
+    others = {dids.get(name, name) for name in names}
+    are_known = all(name.startswith(("did:", "@")) for name in (node, *others))
+    return node in others or (bool(others) and not are_known)
 
 
 def grounds(agent: AgentSpec, capability: str, scope: str) -> set[str]:

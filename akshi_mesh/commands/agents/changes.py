@@ -181,6 +181,8 @@ def _load(session: Session, agent: str, cid: str | None, *, has_trial: bool) -> 
             approved, text=f"{agent}: {cid} is approved, and will run when the node next starts"
         )
     else:
+        for note in info.get("notes", ()):
+            output.note(note)
         text = state_text(info)
         specs = session.last_config().agents if info.get("tier") == 2 else ()
         if any(spec.name == agent and spec.uses_runner for spec in specs):

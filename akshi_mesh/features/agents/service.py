@@ -428,6 +428,7 @@ class AgentService(StoppedAgents):
     on_removed: Callable[[str, str], None] = lambda _name, _why: None
     schedules: Callable[[], Mapping[str, object]]  # returns the schedules by agent name
     configured: Callable[[str], AgentSpec | None]  # reads an agent from runtime.toml on disk
+    drop_stale_rules: Callable[[AgentSpec], list[str]] = lambda _: []  # blocks; returns notes
     run_agent: Callable[[AgentSpec], Awaitable[None]]  # starts a new or reconfigured agent
     prepare_draft: Callable[[AgentSpec], Awaitable[Image]]  # compiles the code on disk
     cleaned: Callable[[str], str]  # redacts secrets from a string
@@ -555,15 +556,23 @@ class AgentService(StoppedAgents):
         Raises:
             ModuleRefused: its code is not approved; the agent keeps its old configuration.
         """
+        import trio
+
         if cid is not None:
             await self.approve_code(spec, cid)
         found = await _hash_code(spec)
         if (problem := self.components.changed(spec, found)) is not None:
             raise ModuleRefused(spec.name, why=problem.why, hint=problem.hint)
+        if notes := await trio.to_thread.run_sync(self.drop_stale_rules, spec):
+            newer = await trio.to_thread.run_sync(self.configured, spec.name) or spec
+            spec = replace(spec, approval=newer.approval, labels=newer.labels)
         await self.run_agent(spec)
         self._developed.discard(spec.name)
         self._note(spec.name, "reloaded", detail=cid or "")
-        return self.info(spec.name)
+        info = self.info(spec.name)
+        if notes:
+            info["notes"] = notes
+        return info
 
     async def develop(
         self,

@@ -17,6 +17,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied
 from akshi_mesh.config.model import Config
+from akshi_mesh.config.stale_rules import stale_rules
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.feature import each
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
@@ -64,6 +65,7 @@ class ConfigReload:
     check: Callable[[Config], None]  # raises Denied if the node cannot use the configuration
     apply: Callable[[Config], Awaitable[None]]  # activates a configuration
     audit: AuditLog
+    dids: Callable[[], Mapping[str, str]] = dict  # see `dids_by_name`
     _one_at_a_time: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     async def run(self) -> Reloaded:
@@ -79,9 +81,9 @@ class ConfigReload:
             after, found = await self._applicable(before)
             rule_notes = []
             if after.source is not None:
-                rule_notes = await trio.to_thread.run_sync(
-                    delete_stale_rules, Path(after.source), before.agents, after.agents
-                )
+                path = Path(after.source)
+                stale = stale_rules(before.agents, after.agents, self.dids())
+                rule_notes = await trio.to_thread.run_sync(delete_stale_rules, path, stale)
             if rule_notes:
                 after, found = await self._applicable(before)
             self._record(found)

@@ -28,6 +28,7 @@ from akshi_mesh.api.shapes import (
     TaskCounts,
 )
 from akshi_mesh.config.model import Config
+from akshi_mesh.config.stale_rules import dids_by_name
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.node.comparing import PeerComparison
 from akshi_mesh.features.node.disk import DiskUse, check_presence
@@ -317,7 +318,12 @@ class NodeService:
         self.did = node.did
         self.peers = Peers(node)
         self.reload = ConfigReload(
-            read_config, self._in_force, check_config, self._apply, node.audit
+            read_config,
+            self._in_force,
+            check_config,
+            self._apply,
+            node.audit,
+            lambda: dids_by_name(node.trust.store),
         )
         self.turns = HeldTurns()
         self.bound: Address | None = None

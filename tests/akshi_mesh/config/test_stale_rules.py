@@ -3,10 +3,12 @@
 import pytest
 
 from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config.stale_rules import rules_in_force, stale_rules
 from akshi_mesh.errors import UsageError
 from akshi_mesh.process.config_change import changing, delete_stale_rules
 
 BOB = "did:key:z6MkhaXgBZDvotDkL5257faiztiGiC2QtKLGpbnnEGta2doK"
+DIDS = {"bob": BOB, "carol": "did:key:zCarol", "self": "did:key:zSelf"}
 CONFIG = f"""
 [[agents]]
 name = "clerk"
@@ -113,9 +115,21 @@ def test_saved_edit_deletes_exactly_the_rules_that_lose_their_permission(path, v
 def test_edit_by_hand_loses_the_same_rules_at_a_reload(path, values, gone):
     before = written_rules(path)
     running = ConfigEdit(path).check().agents
-    notes = delete_stale_rules(path, running, edit_by_hand(path, values))
+    notes = delete_stale_rules(path, stale_rules(running, edit_by_hand(path, values), {}))
     assert written_rules(path) == before - gone
     assert len(notes) == len(gone)
+
+
+@pytest.mark.parametrize(("values", "gone"), CHANGES)
+def test_edit_by_hand_takes_the_same_rules_out_of_force_at_a_start(path, values, gone):
+    def in_force(agents):
+        return {rule.text for rule in rules_in_force(agents[0], DIDS)}
+
+    before = in_force(ConfigEdit(path).check().agents)
+    assert before == written_rules(path)
+    if "other/notes" in values.get("filesystem.allowed", ()):
+        gone = set()  # a start cannot tell another folder of this name from a home that has moved
+    assert in_force(edit_by_hand(path, values)) == before - gone
 
 
 def test_rule_that_no_page_lists_does_not_return_with_its_capability(path):
@@ -132,5 +146,5 @@ def test_file_that_cannot_be_written_gets_a_note_and_does_not_stop_the_reload(pa
     running = ConfigEdit(path).check().agents
     in_file = edit_by_hand(path, {"capabilities.database": None})
     monkeypatch.setattr(ConfigEdit, "write", refuse)
-    (note,) = delete_stale_rules(path, running, in_file)
+    (note,) = delete_stale_rules(path, stale_rules(running, in_file, {}))
     assert "should be deleted by hand: read-only" in note

@@ -12,6 +12,7 @@ from akshi_mesh.authoring.specs import split_journals, with_mounts
 from akshi_mesh.config.agents import EndpointTable
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import DiskFiles
+from akshi_mesh.config.stale_rules import dids_by_name
 from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes import peers
@@ -38,6 +39,7 @@ from akshi_mesh.features.inference import operations as inference
 from akshi_mesh.features.secrets import operations as secrets
 from akshi_mesh.process.config_change import changing
 from akshi_mesh.process.home import Home
+from identity.files import load_trust
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS
@@ -418,6 +420,8 @@ def deny(
         agent = edit.agent(name)
         base = Path(cwd or edit.path.parent)
         allowed, journals = split_journals(read_allowed(texts))
+        if Capability.A2A in allowed:
+            edit.dids = dids_by_name(load_trust(node.home.path))
         _deny_journals(edit, name, "allowed", journals)
         overlapping: list[str] = []
         for capability, targets in allowed.items():

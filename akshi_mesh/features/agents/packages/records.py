@@ -11,7 +11,8 @@ One row of the kind `removed` names the agents whose tasks the next start must e
 no agent, so that neither a purge nor a new agent of the same name deletes it.
 
 The memory feature keeps more kinds in the same table; see its `hidden_facts.py` and `copies.py`.
-The kinds `upgrade`, `upgraded` and `unlabeled` belong to `akshi_mesh/upgrade/`.
+The kinds `upgrade`, `upgraded` and `unlabeled` belong to `akshi_mesh/upgrade/`, and `in-force`
+to `running/standing_rules.py`.
 
 A version change writes both runtime.toml and node.db, and the node can crash in between. The change
 is therefore recorded first, and after a crash runtime.toml decides the outcome:

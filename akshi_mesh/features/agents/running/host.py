@@ -27,7 +27,7 @@ from akshi_mesh.features.agents.operations import HELD
 from akshi_mesh.features.agents.packages.files import AgentFiles
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.rights import ConfiguredAgents
-from akshi_mesh.features.agents.running import removed
+from akshi_mesh.features.agents.running import removed, standing_rules
 from akshi_mesh.features.agents.running.agent_log import AgentLog
 from akshi_mesh.features.agents.running.attempts import Attempts
 from akshi_mesh.features.agents.running.call_log import CallLog, CleanupAdapter, ParkingAdapter
@@ -44,7 +44,7 @@ from akshi_mesh.features.agents.running.subtasks import TaskAdapter
 from akshi_mesh.features.agents.running.task_codes import TaskCodes
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
 from akshi_mesh.process.advisories import note_features
-from akshi_mesh.process.config_change import config_file, delete_stale_rules
+from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.home import shared_cache
 from akshi_mesh.process.machine_clock import now, settled_ms, wall_ms
@@ -163,6 +163,7 @@ class AgentHost:
             lambda name: name in node.agents and node.agents[name].is_own_python
         )
         self.service = self._service()
+        standing_rules.attach(node)
         origins = LockOrigins(
             node.agents,
             hold=lambda agent: self.supervisor.hold_at_start(agent, UNCHECKED),
@@ -507,16 +508,6 @@ class AgentHost:
                 on_stopped(name)
 
         in_file = ConfiguredAgents(lambda: node.config, node.read_config, node.home)
-
-        def configured(name: str) -> AgentSpec | None:
-            spec = in_file.find(name)
-            running = node.agents.get(name)
-            if spec is None or running is None:
-                return spec
-            for note in delete_stale_rules(config_file(node.config, node.home), [running], [spec]):
-                log.warning("config.stale_rule", why=note)
-            return in_file.find(name)
-
         service = AgentService(
             node.agents,
             self._components,
@@ -536,7 +527,8 @@ class AgentHost:
             saved_stops=self._records.stopped,
             on_removed=self._end_removed,
             schedules=lambda: node.schedule.rules_by_agent(),
-            configured=configured,
+            configured=in_file.find,
+            drop_stale_rules=partial(standing_rules.drop_at_reload, node),
             run_agent=self._run_agent,
             prepare_draft=self._prepare_draft,
             cleaned=node.cleaned,

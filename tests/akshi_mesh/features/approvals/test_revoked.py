@@ -8,6 +8,8 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.process.config_change import changing
+from identity.keys import SigningKey
 from tests.promises import world
 from tests.promises.world import HOSTILE, agent, wait_until
 
@@ -28,15 +30,16 @@ def node():
             yield alice
 
 
-def ask(node, call):
+def ask(node, call, *, sender=None):
     """Send a task that makes `call`, and return its approval request."""
     client = node.process.client
-    task = client.call(tasks.send, "self/clerk", json.dumps([call]))
+    sending = (sender or node).process.client
+    task = sending.call(tasks.send, f"{node.did}/clerk", json.dumps([call]))
 
     def requests():
         return [info for info in client.call(approvals.list_) if info["task_id"] == task["id"]]
 
-    wait_until(lambda: requests() or client.call(tasks.get, task["id"])["final"], "request")
+    wait_until(lambda: requests() or sending.call(tasks.get, task["id"])["final"], "request")
     (request,) = requests()
     return request
 
@@ -78,7 +81,7 @@ def test_revoking_withdraws_the_request_and_deletes_the_rule(node, how):
     assert rule in node.process.home.config_path.read_text()
     said = revoke(node, how)
     assert rule not in node.process.home.config_path.read_text()
-    assert rule in said or how == "agents reload clerk"
+    assert rule in said
 
 
 def test_only_the_request_for_the_revoked_path_is_withdrawn(node):
@@ -114,3 +117,60 @@ def test_task_behind_a_request_shows_its_whole_input_even_after_it_has_ended(nod
     result_of(node, request)
     shown = node.process.client.call(tasks.get, task_id, with_input=True)
     assert shown["input"] == json.dumps([call])
+
+
+def test_rule_does_not_return_with_a_permission_that_was_removed_while_stopped(node):
+    node.must("agents", "allow", "clerk", ECHO)
+    request = ask(node, SEND)
+    node.must("approvals", "always", request["id"], "--yes")
+    assert result_of(node, request) == "ok"
+    path = node.process.home.config_path
+    rule = f"send {node.did}/echo"
+    node.start()
+    assert rule in path.read_text()
+
+    node.process.stop()
+    edit = ConfigEdit(path)
+    edit.remove((*edit.agent("clerk"), "peers"))
+    edit.remove((*edit.agent("clerk"), "capabilities", "a2a"))
+    path.write_text(edit.text)
+    node.start()
+    assert rule not in path.read_text()
+    why = f"the rule {rule!r} of clerk was deleted along with its permission"
+    node.wait_event("config.stale_rule", why=why)
+
+
+def test_revoking_a_senders_capability_withdraws_only_the_requests_that_need_it(node):
+    urls = [f"http://{node.address}/{path}" for path in ("a", "b")]
+    rights = [f"http_fetch:{url}" for url in urls]
+    node.must("agents", "allow", "clerk", *rights)
+    calls = [["http-fetch.fetch", json.dumps({"method": "POST", "url": url})] for url in urls]
+    own = ask(node, calls[0])
+    with world.directory() as directory, world.running(bob := world.node(directory, "bob")):
+        node.trust(bob, "a2a:clerk", caps=tuple(rights))
+        bob.trust(node)
+        first, second = (ask(node, call, sender=bob) for call in calls)
+        node.must("trust", "remove", "bob", "--cap", rights[0])
+        wait_until(lambda: state_of(node, first) == "withdrawn", "the withdrawal")
+        assert node.type("approvals", "approve", first["id"], "--yes").code
+        assert (state_of(node, second), state_of(node, own)) == ("pending", "pending")
+        assert result_of(bob, first) == "not-allowed"
+    node.must("trust", "remove", "bob")
+    node.must("agents", "deny", "clerk", *rights)
+
+
+def test_revoking_one_peer_keeps_the_rule_for_another_peers_agent_of_that_name(node):
+    dids = {name: str(SigningKey(name.encode().ljust(32)).did) for name in ("carol", "dave")}
+    for name, did in dids.items():
+        node.must("trust", "add", did, "--name", name)
+        node.must("agents", "allow", "clerk", f"a2a:{name}/reader")
+    path = node.process.home.config_path
+    with changing(path) as edit:
+        rules = [f"send {did}/reader" for did in dids.values()]
+        approval = {"when": "always", "allow": rules}
+        edit.set((*edit.agent("clerk"), "approval", "a2a"), approval, inline=True)
+    node.must("reload")
+    node.must("agents", "deny", "clerk", "a2a:carol/reader")
+    assert [rule in path.read_text() for rule in rules] == [False, True]
+    node.must("agents", "deny", "clerk", "a2a:dave/reader")
+    assert rules[1] not in path.read_text()
