@@ -184,7 +184,10 @@ class JournalService:
         return await trio.to_thread.run_sync(answer)
 
     def listed(self, also: str = "") -> list[JournalInfo]:
-        """Return the journals of this node, and the undeclined offers of connected peers."""
+        """Return the journals of this node, and the undeclined offers of connected peers.
+
+        The journal `also` is listed even if it is empty and unshared, if runtime.toml names it.
+        """
         found = {info["name"]: info for info in self.reader().journals()}
         if also in self.scopes() or (also and self.is_granted(also)):
             found.setdefault(also, self._empty(also))

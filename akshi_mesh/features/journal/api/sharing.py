@@ -103,8 +103,6 @@ operations = Operations("journal")
 async def list_(journals: JournalService, *, also: str = "") -> list[JournalInfo]:
     """List this node's journals and those that peers offer.
 
-    The journal `also` is listed even if it is empty and unshared, provided runtime.toml names it.
-
     Example: akshi-node journal list
     """
     return journals.listed(also)
