@@ -132,6 +132,15 @@ def test_edit_by_hand_takes_the_same_rules_out_of_force_at_a_start(path, values,
     assert in_force(edit_by_hand(path, values)) == before - gone
 
 
+def test_entry_for_public_hosts_does_not_keep_the_rule_for_a_private_address(path):
+    rule = "POST https://localhost"
+    allowed = ["private https://localhost", "https://localhost"]
+    edit_by_hand(path, {"endpoints.allowed": allowed, "labels.allow": [rule]})
+    with changing(path) as edit:
+        apply(edit, {"endpoints.allowed": allowed[1:]})
+    assert edit.dropped_rules == (rule,)
+
+
 def test_rule_that_no_page_lists_does_not_return_with_its_capability(path):
     edit_by_hand(path, {"capabilities.database": None})
     with changing(path) as edit:

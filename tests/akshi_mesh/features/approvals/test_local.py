@@ -38,6 +38,20 @@ from tests.akshi_mesh.features.approvals.local_world import (
 from tests.sandbox.questions import question
 
 
+async def test_vote_is_refused_if_the_permission_has_ended_unnoticed(
+    world: World, nursery: trio.Nursery
+) -> None:
+    approvals = world.approvals()
+    asking = Asking(approvals, question(), nursery)
+    await settle()
+    row = only(approvals)
+    approvals.is_revoked = lambda _: True
+    with pytest.raises(ApprovalClosed):
+        yes(approvals, row)
+    await settle()
+    assert asking.decision == Withdrawn("its permission was revoked")
+
+
 async def test_approval_resumes_the_call_and_is_used_once(
     world: World, nursery: trio.Nursery
 ) -> None:

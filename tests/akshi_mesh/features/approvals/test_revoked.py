@@ -119,14 +119,16 @@ def test_task_behind_a_request_shows_its_whole_input_even_after_it_has_ended(nod
     assert shown["input"] == json.dumps([call])
 
 
-def test_rule_does_not_return_with_a_permission_that_was_removed_while_stopped(node):
+@pytest.mark.parametrize("is_restarted_first", [False, True])
+def test_rule_does_not_return_with_a_permission_removed_while_stopped(node, is_restarted_first):
     node.must("agents", "allow", "clerk", ECHO)
     request = ask(node, SEND)
     node.must("approvals", "always", request["id"], "--yes")
     assert result_of(node, request) == "ok"
     path = node.process.home.config_path
     rule = f"send {node.did}/echo"
-    node.start()
+    if is_restarted_first:
+        node.start()
     assert rule in path.read_text()
 
     node.process.stop()

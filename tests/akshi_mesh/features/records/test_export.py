@@ -105,6 +105,12 @@ def test_codes_stay_text(texts):
     assert result.import_options() == ["--unescape"]
 
 
+def test_postal_codes_stay_text_beside_a_column_of_decimals():
+    result, data = exported({"a": {"cost": "14.10", "zip": "69001"}}, ExportFormat.SEMICOLONS)
+    assert ';14,10;"69001";' in data.decode()
+    assert result.import_options()[1:] == ["--type", "cost=decimal"]
+
+
 @pytest.mark.parametrize("name", ["id", "ID"])
 def test_field_called_id_does_not_hide_the_id(name):
     result, data = exported({"a": {name: "b"}}, ExportFormat.JSON_LINES)
