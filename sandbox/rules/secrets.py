@@ -38,6 +38,7 @@ from sandbox.rules.endpoint import METHODS, EndpointRule, Url, segments
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.reserved_hosts import S3_KEYS_HOST
 from sandbox.rules.s3_signatures import AccessKey
+from sandbox.rules.text_runs import TEXT_BYTES, long_runs
 
 MARK: Final = b"[redacted]"
 # The minimum batch to scan. Without batching, a server that sends single bytes would cause the
@@ -151,6 +152,10 @@ class Search:
         letters = {byte for watch in watches for spelling in watch.spellings for byte in spelling}
         breaks = [group for group in _BREAKS if letters.isdisjoint(group)]
         self.unbroken = bytes(set(range(256)).difference(*breaks))
+        # `_unquoted` appends a space, so a match can be one byte longer than its run.
+        lengths = [len(spelling) for watch in watches for spelling in watch.spellings]
+        self._run_bytes = min([VALUE_BYTES_MIN, *lengths]) - 1
+        self._is_text = letters <= TEXT_BYTES
 
     def hits(self, data: bytes) -> Iterator[SecretHit]:
         """Yield every occurrence of a secret in `data`, in any order. They may overlap."""
@@ -206,7 +211,9 @@ class Search:
         """Return the watched secrets that occur in `texts`, even if partly percent-encoded."""
         if self._ends is None:
             return []
-        views = [*texts, *(_unquoted(text) for text in texts if b"%" in text)]
+        parts = [long_runs(text, self._run_bytes) if self._is_text else text for text in texts]
+        escaped = (part for part, text in zip(parts, texts, strict=True) if b"%" in text)
+        views = [*parts, *map(_unquoted, escaped)]
         return list({hit.watch: None for view in views for hit in self.hits(view)})
 
 
