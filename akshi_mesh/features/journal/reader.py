@@ -68,6 +68,7 @@ class JournalReader:
     def __post_init__(self) -> None:
         self._writers: dict[bytes, str] = {}
         self._nodes: dict[bytes, str] = {}
+        self._originators: dict[str, str] = {}
 
     def journals(self) -> list[JournalInfo]:
         view = JournalView(self.database)
@@ -235,7 +236,7 @@ class JournalReader:
             "tag": seen.entry.tag,
             "text": content.text,
             "originator": content.originator,
-            "originator_name": self._claimed(content.originator),
+            "originator_name": self.originator_name(content.originator),
             "task_id": None if seen.entry.task_id is None else seen.entry.task_id.hex(),
             "score": score,
             "record": content.record,
@@ -293,6 +294,11 @@ class JournalReader:
             "why": why,
             "remedy": "" if log.is_sound else "akshi-node fsck",
         }
+
+    def originator_name(self, originator: str) -> str:
+        if originator not in self._originators:
+            self._originators[originator] = self._claimed(originator)
+        return self._originators[originator]
 
     def _claimed(self, originator: str) -> str:
         """Return a display name for the party on whose behalf an entry claims to be written.

@@ -597,23 +597,14 @@ async def history(
     after: str | None = None,
 ) -> HistoryPage:
     """Return a record's patches in the order of their arrival."""
+    from akshi_mesh.features.records.histories import add_undone, redacted_history
+
     caller.check_journal(journal)
     page = await records.full_disk.read(
         lambda source: source.reader.history(journal, record_id, after or "0")
     )
-    return _shown_history(records, caller, journal, record_id, page)
-
-
-def _shown_history(
-    records: RecordService, caller: Caller, journal: str, record_id: str, page: HistoryPage
-) -> HistoryPage:
-    """Redact `page`. If it is the last one, add the undone patches."""
-    page["patches"] = records.journals.redaction_for(caller).data(page["patches"])
-    if page["after"] is None:
-        lines = records.reader.undone(journal, record_id, with_values=caller.client is None)
-        if lines:
-            page["undone"] = records.journals.redaction_for(caller).data(lines)
-    return page
+    add_undone(records.journals.reader(), caller, journal, record_id, page)
+    return redacted_history(records.journals.redaction_for(caller), page)
 
 
 @operations.reads(timeout_s=PATIENT_S)
@@ -652,14 +643,8 @@ async def histories(
     """Return the histories of all records, including deleted ones, in the order of their IDs."""
     from akshi_mesh.features.records.histories import histories_page
 
-    async def read(record_id: str, cursor: str | None) -> HistoryPage:
-        page = await records.full_disk.read(
-            lambda source: source.reader.patches(journal, record_id, cursor or "0")
-        )
-        return _shown_history(records, caller, journal, record_id, page)
-
     caller.check_journal(journal)
-    return await histories_page(records, journal, after, read)
+    return await histories_page(records, caller, journal, after)
 
 
 @operations.reads(offline=True, timeout_s=PATIENT_S)

@@ -12,7 +12,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.notices import with_notices
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.journal.following import FETCH_S, StreamNotices
-from akshi_mesh.features.journal.operations import EntryInfo, Note
+from akshi_mesh.features.journal.operations import Note
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.records.notes import read_notes
 from akshi_mesh.features.records.operations import (
@@ -23,18 +23,16 @@ from akshi_mesh.features.records.operations import (
     PatchInfo,
     RecordChangeInfo,
     RecordInfo,
-    UndoneInfo,
 )
-from akshi_mesh.features.records.undone import undone_patches
+from identity.keys import Did
 from sync.errors import RecordRefused
-from sync.journal.entry import EntryPlace
 from sync.journal.feed import Position
 from sync.records.changes import check_id
+from sync.records.history import ShownPatch, ShownPatches, shown_patches
 from sync.records.index import RecordIndex
 from sync.records.info import record_info
 from sync.records.lookups import stored_values
 from sync.records.merge import MergedRecord
-from sync.records.patch import Patch
 from sync.records.positions import changes_after, check_position, issue_position
 from sync.records.shown import with_sets
 
@@ -118,18 +116,7 @@ class RecordReads:
         if not (after.isascii() and after.isdecimal() and len(after) < 19):
             raise BadRequest("expected the `after` cursor from an earlier page of this history")
         await self.records.drive(journal, index.refresh([check_id(record_id)]))
-        page = index.page(record_id, int(after))
-        names = self._journals.reader()
-        patches = [
-            _patch_info(entry, patch)
-            for log, seq, patch in page.patches
-            if (entry := names.stored(journal, EntryPlace(bytes.fromhex(log), seq)))
-        ]
-        cursor = str(page.last) if page.has_more else None
-        return HistoryPage(patches=patches, after=cursor, notes=[])
-
-    def undone(self, journal: str, record_id: str, *, with_values: bool) -> list[UndoneInfo]:
-        return undone_patches(self._journals.reader(), journal, record_id, with_values=with_values)
+        return history_page(self._journals.reader(), shown_patches(index, record_id, int(after)))
 
     async def refresh(self, index: RecordIndex) -> Position:
         """Merge all records, and return the position. A stopped node only has the beginning."""
@@ -198,17 +185,24 @@ class RecordReads:
                     await self._journals.followers.wait_changed([index.journal])
 
 
-def _patch_info(entry: EntryInfo, patch: Patch) -> PatchInfo:
-    info = PatchInfo(
-        place=entry["place"],
-        author=entry["author"],
-        writer=entry["writer"],
-        originator_name=entry["originator_name"],
-        at_ms=entry["at_ms"],
-        values={} if patch.is_delete else json.loads(entry["text"])["set"],
-        is_file=bool(entry["files"]),
-        is_delete=patch.is_delete,
-    )
+def history_page(names: JournalReader, found: ShownPatches) -> HistoryPage:
+    """Describe part of a history, without notes."""
+    patches = [_patch_info(names, patch) for patch in found.patches]
+    after = None if found.after is None else str(found.after)
+    return HistoryPage(patches=patches, after=after, notes=[])
+
+
+def _patch_info(names: JournalReader, patch: ShownPatch) -> PatchInfo:
+    info: PatchInfo = {
+        "place": patch.place,
+        "author": str(Did(patch.author)),
+        "writer": names.writer_of(patch.author),
+        "originator_name": names.originator_name(patch.originator),
+        "at_ms": patch.at_ms,
+        "values": patch.values,
+        "is_file": patch.is_file,
+        "is_delete": patch.is_delete,
+    }
     if patch.applied:
         info["applied"] = patch.applied
     if patch.by is not None:
