@@ -1,7 +1,7 @@
 """Serve agents' calls for records and files. Their writes are staged until their task succeeds."""
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict
 from functools import partial
@@ -16,6 +16,7 @@ from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.files.errors import FileHasSecret, FilesFull
 from akshi_mesh.features.files.task_files import TaskFiles
+from akshi_mesh.features.records.listing import ListedRecord
 from akshi_mesh.features.records.notes import write_notes
 from akshi_mesh.features.records.staged_index import PAGE_MAX, StagedIndex
 from akshi_mesh.features.records.task_queries import TaskQuery
@@ -37,6 +38,7 @@ from sync.records.lists import list_query, listed_place
 from sync.records.merge import MergedRecord, PlacedPatch
 from sync.records.patch import DELETE
 from sync.records.shown import shown_id
+from sync.records.sources import current_sources
 from sync.records.staged import (
     STAGED,
     conflict_info,
@@ -136,17 +138,27 @@ class RecordAdapter:
         ids = index.staged_ids(after[1:]) if after.startswith(":") else []
         is_staged = bool(ids)
         result: Json = {"records": [], "after": None, "is_staged": is_staged, "ids": []}
+        listed: dict[str, ListedRecord] = {}
         if not is_staged:
             cursor = None if after.startswith(":") else after
             page = await lister.page(query, redaction, cursor, PAGE_MAX)
             self._reads.warn(context, notes_to_show({"notes": page.notes, NOTICES: page.notices}))
-            ids = [listed.id for listed in page.records if not index.staged(listed.id)]
-            outdated = [key_id for name, key_id in page.outdated.items() if not index.staged(name)]
+            changed = index.staged_among([*(found.id for found in page.records), *page.outdated])
+            listed = {found.id: found for found in page.records if found.id not in changed}
+            ids = list(listed)
+            outdated = [key_id for name, key_id in page.outdated.items() if name not in changed]
             result |= {"after": page.after, "catch_up": page.catch_up, "outdated": outdated}
 
         def steps() -> Steps[Json]:
+            yield from index.follow()
+            noted = self._note_unchanged(context, index, listed)
             size_bytes = 0
             for record_id in ids:
+                if record_id in noted:
+                    _, place, info = listed[record_id]
+                    result["records"].append((place.key.hex(), info))
+                    result["ids"].append(place.id)
+                    continue
                 yield
                 yield from index.refresh([record_id])
                 record = index.merged(record_id)
@@ -164,6 +176,22 @@ class RecordAdapter:
             return result
 
         return await self._records.drive(index.journal, steps())
+
+    def _note_unchanged(
+        self, context: CallContext, index: StagedIndex, listed: Mapping[str, ListedRecord]
+    ) -> Collection[str]:
+        """Note the reads of the records that still have their listed version, and return the IDs.
+
+        A page passes a checkpoint after it was read, so the other records must be read again.
+        """
+        unchanged = {
+            record_id: sources
+            for record_id, sources in current_sources(index, list(listed)).items()
+            if sources.version == listed[record_id].info["version"]
+        }
+        if unchanged:
+            self._reads.note_records(context.task.id, index, unchanged)
+        return unchanged.keys()
 
     async def plan(self, context: CallContext, call: calls.PlannedCall) -> None:
         with _as_faults():

@@ -1,5 +1,6 @@
 """Read the patches that a task on this node has staged."""
 
+from collections.abc import Iterable
 from typing import Final
 
 import trio
@@ -34,6 +35,9 @@ class StagedIndex(TaskIndex):
 
     def staged_ids(self, after: str) -> list[str]:
         return [tag for (tag,) in staged_record_ids(self._db, *self._key, after, limit=PAGE_MAX)]
+
+    def staged_among(self, record_ids: Iterable[str]) -> set[str]:
+        return set(filter(self.staged, record_ids)) if self.staged_ids("") else set()
 
     def has_named_batch(self) -> bool:
         """Return whether one of the task's patches has the ranges of its consumer's batch."""

@@ -4,7 +4,7 @@ A task's call results are stored for replay, and a waiting task could keep or se
 days later. Such a task is therefore canceled, which deletes its results and its staged patches.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import chain, islice
 from typing import Final, NoReturn
 
@@ -16,16 +16,17 @@ from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import now
 from sandbox.capabilities.base import CallContext
 from sandbox.pacing.signal import Signal
-from sync.journal.entry import EntryPlace
 from sync.journal.tables.agent_records import (
     delete_reads,
     mark_read_erased,
+    note_places,
     note_read,
     take_erased_reads,
     tasks_with_reads,
 )
 from sync.records.index import RecordIndex
 from sync.records.merge import MergedRecord
+from sync.records.sources import RecordSources
 from sync.records.staged import STAGED
 from sync.tasks.running import is_task_unfinished
 
@@ -48,27 +49,35 @@ class TaskReads:
         """Follow a task until it ends. No checkpoint may have passed since it read `places`."""
         self._warned.setdefault(task_id, set())
         self._added.notify()
-        with self._db.transaction():
-            for place in places:
-                if not place.startswith(STAGED):
-                    note_read(self._db, task_id, *EntryPlace.parse(place))
+        if stored := [place for place in places if not place.startswith(STAGED)]:
+            with self._db.transaction():
+                note_places(self._db, task_id, stored)
 
     def note_record(
         self, task_id: bytes, index: RecordIndex, record_id: str, record: MergedRecord
     ) -> None:
-        """Like `note`, for the patches that a task is shown by reading `record`.
+        """Like `note`, for the patches that a task is shown by reading `record`."""
+        self.note_records(task_id, index, {record_id: RecordSources.of(record)})
+
+    def note_records(
+        self, task_id: bytes, index: RecordIndex, records: Mapping[str, RecordSources]
+    ) -> None:
+        """Like `note_record`, for several records by their IDs.
 
         A counter's total depends on all its additions, which its state does not name. So such a
         record stands for all its patches, and for the whole journal if those are too many.
         """
-        self.note(task_id, record.places())
-        if not record.has_counter:
-            return
-        places = list(islice(chain.from_iterable(index.places(record_id)), PATCHES_NOTED_MAX + 1))
-        if len(places) > PATCHES_NOTED_MAX:
-            self.note_journal(task_id, index.journal)
-        else:
-            self.note(task_id, map(str, places))
+        places: set[str] = set()
+        for record_id, sources in records.items():
+            places |= sources.places
+            if sources.has_counter:
+                patches = chain.from_iterable(index.places(record_id))
+                first = list(islice(patches, PATCHES_NOTED_MAX + 1))
+                if len(first) > PATCHES_NOTED_MAX:
+                    self.note_journal(task_id, index.journal)
+                else:
+                    places.update(map(str, first))
+        self.note(task_id, places)
 
     def note_journal(self, task_id: bytes, journal: str) -> None:
         """Like `note`, but for every entry of a journal, in one row.

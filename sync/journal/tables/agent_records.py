@@ -1,5 +1,7 @@
 """The tables behind agents' use of records and files."""
 
+import json
+from collections.abc import Sequence
 from typing import Final
 
 from sync.sql import SqlConnection
@@ -53,6 +55,16 @@ def delete_reads(database: SqlConnection, task_id: bytes, limit: int) -> None:
 
 def note_read(database: SqlConnection, task_id: bytes, log: bytes, seq: int) -> None:
     database.execute(_NOTE, (task_id, log, seq))
+
+
+def note_places(database: SqlConnection, task_id: bytes, places: Sequence[str]) -> None:
+    """Like `note_read`, for any number of valid places in the form `LOG:INDEX`."""
+    sql = (
+        "INSERT OR IGNORE INTO task_entry_reads (task, log, seq)"
+        " SELECT ?, unhex(substr(value, 1, 32)), CAST(substr(value, 34) AS INTEGER)"
+        " FROM json_each(?)"
+    )
+    database.execute(sql, (task_id, json.dumps(places)))
 
 
 def has_reads(database: SqlConnection) -> bool:

@@ -189,7 +189,8 @@ class RecordCodec:
             ]
         if value is None:
             value = self._value(value_with_files(info))
-        return from_info(Record, info, value=value, conflicts=conflicts, misfit="")
+        # `from_info` would take most of the time of a long list.
+        return Record(info["id"], value, info["version"], conflicts, info["journal"], info["files"])
 
     @converting_for(Purpose.RECORD_READ)
     def patch(self, info: Mapping[str, Any], journal: str = "") -> RecordPatch:
