@@ -88,7 +88,7 @@ def promises(scale: float, rounds: int) -> list[Promise]:
     ]
 
 
-def _items(count: int, seed: int = 1) -> Items:
+def items_of(count: int, seed: int = 1) -> Items:
     draw = random.Random(seed)
     return {
         f"item-{number * 7_919 % count:06}": {
@@ -120,7 +120,7 @@ def _page(node: NodeProcess, items: Items, month: str, order_by: str) -> float:
 
 def _ours(count: int, rounds: int) -> list[_PageCosts]:
     """Import `count` items once, and measure the pages `rounds` times."""
-    items = _items(count)
+    items = items_of(count)
     with temporary_directory() as path, running_node(path, "office") as node:
         node.client.records(JOURNAL).update_many(items, atomic=False)
         first_page_s = _page(node, items, MONTHS[0], "expiry")
@@ -137,7 +137,7 @@ def _ours(count: int, rounds: int) -> list[_PageCosts]:
 
 def _couchdb(count: int, rounds: int) -> list[_PageCosts]:
     with temporary_directory() as path:
-        (path / "items.json").write_text(json.dumps(_items(count)))
+        (path / "items.json").write_text(json.dumps(items_of(count)))
         costs = run_isolated("bench.peers.with_mango", conda_program(COUCHDB), path, rounds)
         return [_PageCosts(*figures) for figures in costs]
 
@@ -147,7 +147,8 @@ def _updates(count: int) -> tuple[_UpdateCosts, _UpdateCosts]:
     fields = ("name", "expiry", "price", "qty")
     conditions = [("name", "prefix", "t"), ("expiry", ">", "2030-01-01"), ("qty", "<", 400)]
     changes = {
-        item_id: {name: item[name] for name in fields} for item_id, item in _items(count, 2).items()
+        item_id: {name: item[name] for name in fields}
+        for item_id, item in items_of(count, 2).items()
     }
     costs = []
     for is_indexed in True, False:
@@ -160,7 +161,7 @@ def _updates(count: int) -> tuple[_UpdateCosts, _UpdateCosts]:
                 read = partial(
                     node.client.call, operations.find, JOURNAL, conditions, order_by="price"
                 )
-            records.update_many(_items(count), atomic=False)
+            records.update_many(items_of(count), atomic=False)
             read()
             before_s = idle_cpu_s([pid_of(node)])
             records.update_many(changes, atomic=False)
@@ -173,7 +174,7 @@ def _lists(count: int, rounds: int) -> list[tuple[_ListCosts, _ListCosts]]:
     """Return the node's CPU time for a page of `list` with a filter, and for that of `find`."""
     suppliers = [f"Supplier {number}" for number in range(TIMED_LISTS)]
     with temporary_directory() as path, running_node(path, "office") as node:
-        node.client.records(JOURNAL).update_many(_items(count), atomic=False)
+        node.client.records(JOURNAL).update_many(items_of(count), atomic=False)
 
         def listed(supplier: str) -> Any:
             where = {"supplier": supplier}
@@ -195,7 +196,7 @@ def _lists(count: int, rounds: int) -> list[tuple[_ListCosts, _ListCosts]]:
 
 def _sums(count: int, rounds: int) -> list[tuple[_SumCosts, _SumCosts]]:
     """Return the node's CPU time for sums by `GROUPS` categories, and for plain sums."""
-    items = _items(count)
+    items = items_of(count)
     totals = Counter[str]()
     for item in items.values():
         item["category"] = f"category {item['shelf'] % GROUPS}"
