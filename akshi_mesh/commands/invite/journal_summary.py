@@ -23,7 +23,8 @@ def print_consent(joined: Joined) -> None:
         where = "" if len(limited) == len(joined.follows) else f" in {_names(limited)}"
         output.note(
             f"erasures by {inviter} or a node above it also destroy this node's own entries{where} "
-            f"after the undo time (14 days by default), for at most {DAILY_MAX} records a day; "
+            f"after the undo time (14 days by default), for at most {DAILY_MAX} records a day "
+            f"from {inviter} and {DAILY_MAX} from above it; "
             "to decline, join again with --keep-erased"
         )
 

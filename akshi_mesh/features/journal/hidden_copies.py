@@ -38,7 +38,7 @@ def hidden_gaps(trees: JournalTrees, trust: TrustedNodes, journal: str) -> Itera
     if not (links.may_upstream_destroy or links.upstream in links.erasers):
         name = shlex.quote(trust.name_of(links.upstream))
         hint += (
-            f"; to let erasures from above destroy {DAILY_MAX} records a day after the undo time: "
+            "; to let erasures from above destroy them after the undo time, within a daily limit: "
             f"akshi-node trust add {name} --allow destroyer:{journal}"
         )
     yield {"text": text, "hint": hint, "kind": "hidden", "journal": journal}
