@@ -173,3 +173,30 @@ def test_an_upstream_erases_nothing_in_a_journal_that_it_does_not_share(tree):
     assert tree.hq.store.log(place.log) is None
     for node in tree.north, tree.n1:
         assert b"Ann" in node.store.tombstones.stored(node.store.log(place.log), place.seq)
+
+
+def test_an_id_that_was_counted_in_one_journal_counts_again_in_another(tree, limit_of_two):
+    tree.north.policy.private = {"patients": {tree.n1.id}}
+    tree.n1.policy.private = {"patients": {tree.north.id}}
+    tree.changed(tree.north, tree.n1)
+    patient = tree.add(tree.n1, "Ann", record="a", journal="patients")
+    places = [tree.add(tree.n1, "patch", record=record) for record in "ab"]
+    tree.rule(tree.north, *map(EntryErasure, places, "ab", strict=True))
+    tree.do(tree.north, lambda engine: engine.erase_record("patients", "a", tree.now))
+    tree.pass_time(UNDO_S)
+    assert ["n1" in tree.holding(place) for place in (*places, patient)] == [False, False, True]
+
+
+@pytest.mark.parametrize("is_forever", [False, True])
+def test_undone_entries_are_not_among_the_copies_that_the_owner_is_asked_to_destroy(
+    tree, is_forever
+):
+    tree.north.policy.may_upstream_destroy = False
+    tree.changed(tree.north)
+    erased = tree.add(tree.n1, "patch", record="r")
+    tree.clean_up(tree.hq, "r")
+    stolen_at = tree.moment()
+    undone = tree.add(tree.n1, "perhaps honest")
+    tree.remove(tree.hq, tree.n1, stolen_at)
+    assert "north" in tree.holding(undone)
+    assert tree.north.engine.trees.view.awaiting_owner("notes", is_forever=is_forever) == [erased]

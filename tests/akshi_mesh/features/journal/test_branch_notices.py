@@ -3,6 +3,7 @@
 import pytest
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.notices import notes_to_show
 from akshi_mesh.features.invite import journal_rights
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import operations as node_operations
@@ -77,6 +78,9 @@ async def test_depot_and_laptop_say_that_they_are_cut_off_until_it_is_shared_aga
         for member in north, n1:
             record = await member.node.call(records.get, "stock", "rope")
             assert [notice["subject"] for notice in record["notices"]] == ["cut-off"]
+            for read in records.find, records.count, journals.read:
+                shown = notes_to_show(await member.node.call(read, "stock"))  # as agents get them
+                assert [note.get("subject") for note in shown] == ["cut-off"]
         peers = {peer["name"]: peer for peer in await north.node.call(node_operations.peers)}
         assert (peers["hq"]["ended"], peers["hq"]["unaccepted"]) == (["stock"], [])
         assert peers["n1"]["ended"] == []

@@ -207,3 +207,17 @@ async def test_new_top_that_shares_again_is_the_top_again(tmp_path):
         await south.node.call(journals.share, JOURNAL, "north")
         assert south.node.trust.store.downstreams_of(JOURNAL)
         await shows(south, 2, JOURNAL)
+
+
+async def test_handover_is_incomplete_while_a_laptop_is_still_sending(tmp_path, monkeypatch):
+    async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
+        await districts(north, south, n1)
+        await hand_over(north, south)
+        await south.node.call(journals.accept, JOURNAL)
+        await until_missing(north, "")
+        peers = type(north.node.mesh.journals.peers)
+        is_level = peers.is_level
+        monkeypatch.setattr(
+            peers, "is_level", lambda self, key, name: key != n1.key and is_level(self, key, name)
+        )
+        assert "still syncing with n1" in await missing(north)

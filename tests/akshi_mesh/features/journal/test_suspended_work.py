@@ -107,3 +107,13 @@ async def test_device_without_the_full_role_is_not_suspended(tmp_path, monkeypat
         monkeypatch.setattr(north.node.devices, "name_in_group", {n1.key: "n1"}.get)
         await remove(hq, north, n1, after_ms=now().wall_ms)
         assert north.node.trust.is_trusted(n1.key)
+
+
+async def test_suspended_key_erases_nothing_through_a_relay(tmp_path):
+    async with nodes(tmp_path, hq="", north="", n1="") as (hq, north, n1):
+        await link(hq, north, n1)
+        north.node.trust.add("hq", allow=["writers:patients"])
+        policy = north.node.mesh.journals.trees.policy
+        assert policy.may_erase("patients", n1.key, is_member=False)
+        await remove(hq, north, n1, after_ms=now().wall_ms)
+        assert not policy.may_erase("patients", n1.key, is_member=False)
