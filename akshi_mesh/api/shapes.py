@@ -39,6 +39,13 @@ class JournalGap(TypedDict):
     hint: str
 
 
+class PeerRemoval(TypedDict):
+    """The removal of a peer by a node above this one. `hint` has the owner's two choices."""
+
+    why: str
+    hint: str
+
+
 class PeerGap(TypedDict):
     """Something that this node or a peer lacks. `hint` may suggest a fix.
 
@@ -97,7 +104,7 @@ class PeerInfo(TypedDict):
             through. Without a link, it is `offline` if it may simply be off, `unreachable` if
             something else is wrong, or `idle` if no link is needed.
         cause: A code for `why`: `silent`, `refused`, `unanswered`, `address`, `disk`, `clock`,
-            `release`, `suspended` or `other`. Empty if there is no problem.
+            `release`, `suspended`, `hold` or `other`. Empty if there is no problem.
         remedy: The likeliest of the fixes in `hint`.
         seen_ms: When the peer was last connected, or null if it never was.
         entries_behind: The entries of shared journals that the peer has not confirmed, as of
@@ -110,6 +117,7 @@ class PeerInfo(TypedDict):
             if they have not compared since the last change, and null if they share no journal.
         remarks: The settings under which the nodes differ on purpose, such as `keep`.
         files: Null if this node has no files.
+        removal: Set from a removal by a node above this one until the owner has decided.
     """
 
     did: str
@@ -147,6 +155,7 @@ class PeerInfo(TypedDict):
     comparison: NotRequired[ComparisonResult | None]
     remarks: NotRequired[list[str]]
     files: NotRequired[PeerFiles | None]
+    removal: NotRequired[PeerRemoval | None]
 
 
 class DatabaseInfo(TypedDict):
@@ -367,9 +376,13 @@ class PoolInfo(TypedDict):
 
 
 class HoldInfo(TypedDict):
-    """The access that waits for the owner after a restore or a repair. `hint` is the command."""
+    """The access that waits for the owner after a restore or a repair.
+
+    `agents` has the agents whose tasks wait for it, and `hint` is the command that confirms it.
+    """
 
     kinds: list[str]
+    agents: list[str]
     why: str
     hint: str
 

@@ -71,6 +71,8 @@ def describe_peer(peer: PeerInfo) -> str:
 
 def describe_backlog(peer: PeerInfo) -> str:
     """Say which entries and files have yet to cross the link, or return "" if unknown."""
+    if peer.get("cause") == "suspended":  # nothing will cross, and the last comparison is outdated
+        return ""
     entries = peer.get("entries_behind")
     parts = [f"behind by {human.plural(entries, 'entry')}"] if entries else []
     if files := peer.get("files"):

@@ -17,6 +17,7 @@ from typing import Final
 from identity.files import flush_path, replace_file
 
 CONFIRM: Final = "akshi-node trust confirm"
+NO_LINKS: Final = "this node is on hold, and links with no peer"
 _FORMAT: Final = 1
 _BYTES_MAX: Final = 4_096  # a real marker has about 200
 

@@ -34,6 +34,7 @@ LinkCause = Literal[
     "clock",
     "release",
     "suspended",
+    "hold",
     "other",
 ]
 

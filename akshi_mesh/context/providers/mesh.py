@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from akshi_mesh.api.errors import Denied
-    from akshi_mesh.api.shapes import JournalShare, PeerFiles, PeerGap, PoolInfo
+    from akshi_mesh.api.shapes import JournalShare, PeerFiles, PeerGap, PeerRemoval, PoolInfo
     from akshi_mesh.context.providers.agents import Encoder
     from akshi_mesh.transport.broker_session import BrokerSession
     from akshi_mesh.transport.broker_url import BrokerUrl
@@ -213,6 +213,9 @@ class JournalProvider(Protocol):
 
     async def set_files(self, journal: str, files: str) -> None:
         """Write the setting `files` of `journal` to runtime.toml, and apply it."""
+
+    def open_removal(self, peer: bytes) -> PeerRemoval | None:
+        """Describe the removal of `peer` by a node above, until the owner has decided about it."""
 
     def open_offers(self, peer: bytes) -> list[str]:
         """Return the journals that `peer` offers, without those that the owner has declined."""

@@ -11,7 +11,7 @@ import trio
 from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.api.notices import with_notices
 from akshi_mesh.api.operation import OWNER, Caller
-from akshi_mesh.api.shapes import JournalInfo, JournalShare, PeerGap
+from akshi_mesh.api.shapes import JournalInfo, JournalShare, PeerGap, PeerRemoval
 from akshi_mesh.config.model import JournalConfig, Scope
 from akshi_mesh.context.providers.agents import Encoder
 from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
@@ -224,6 +224,9 @@ class JournalService:
     def check_write(self, journal: str, *, is_patch: bool = False) -> None:
         if self.read_only:
             self.read_only.check_write(journal, is_patch=is_patch)
+
+    def open_removal(self, peer: bytes) -> PeerRemoval | None:
+        return self.suspensions.open_removal(peer)
 
     def open_offers(self, peer: bytes) -> list[str]:
         return self.sharing.open_offers(peer)

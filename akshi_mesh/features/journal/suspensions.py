@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import structlog
 import trio
 
+from akshi_mesh.api.shapes import PeerRemoval
 from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.journal.tree_names import name_in_trees
 from identity.trust import Right
@@ -128,22 +129,26 @@ class Suspensions:
         outcome = "so it is suspended here" if is_suspended else "but it is still trusted here"
         return f"{by} has removed {self.trust.name_of(key)}, {outcome}"
 
-    def warnings(self) -> Iterator[str]:
-        for key, removal in sorted(self.trust.store.removals.items()):
-            if not removal.is_open:
-                continue
-            name = shlex.quote(self.trust.name_of(key))
-            remove = f"to remove it here too: akshi-node trust remove {name}"
-            if others := sorted(set(self.engine.trees.journals_of(key)) - set(removal.journals)):
-                time = _time_text(removal.after_ms, self.trust.now_ms())
-                remove = (
-                    f"to undo its later edits in {', '.join(map(repr, others))}: "
-                    f"akshi-node trust remove {name} --undo-after {time}"
-                )
-            yield (
-                f"{self._describe(key, removal)}; {remove}; "
-                f"if it was not stolen: akshi-node trust add {name} --reinstate"
+    def open_removal(self, key: bytes) -> PeerRemoval | None:
+        """Describe the removal of `key`, unless there is none or the owner has decided."""
+        removal = self.trust.store.removals.get(key)
+        if removal is None or not removal.is_open:
+            return None
+        name = shlex.quote(self.trust.name_of(key))
+        remove = f"to remove it here too: akshi-node trust remove {name}"
+        if others := sorted(set(self.engine.trees.journals_of(key)) - set(removal.journals)):
+            time = _time_text(removal.after_ms, self.trust.now_ms())
+            remove = (
+                f"to undo its later edits in {', '.join(map(repr, others))}: "
+                f"akshi-node trust remove {name} --undo-after {time}"
             )
+        keep = f"if it was not stolen: akshi-node trust add {name} --reinstate"
+        return {"why": self._describe(key, removal), "hint": f"{remove}; {keep}"}
+
+    def warnings(self) -> Iterator[str]:
+        for key in sorted(self.trust.store.removals):
+            if removal := self.open_removal(key):
+                yield f"{removal['why']}; {removal['hint']}"
 
 
 def _time_text(time_ms: int | None, now_ms: int) -> str:

@@ -54,7 +54,7 @@ def condition_of(
     and `entries_behind` is None if no journal has been compared.
     """
     if link is None:
-        return "unreachable" if cause in ("suspended", "other") else "idle"
+        return "unreachable" if cause in ("suspended", "hold", "other") else "idle"
     if link.state != "up":
         return "offline" if cause in ("", "silent") else "unreachable"
     if cause:

@@ -19,6 +19,7 @@ from akshi_mesh.api.shapes import (
     CheckReport,
     Done,
     Finding,
+    HoldInfo,
     JournalInfo,
     NodeStatus,
     OwnMembership,
@@ -43,7 +44,7 @@ from akshi_mesh.process.logs import dropped_lines
 from akshi_mesh.process.loop_monitor import HeldTurns
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.process.restart import Restart, manual_restart_hint
-from akshi_mesh.storage.hold import CONFIRM
+from akshi_mesh.storage.hold import CONFIRM, NO_LINKS, AccessKind
 from akshi_mesh.transport.address import Address, PeerAddress
 from akshi_mesh.transport.base import LinkCause, LinkInfo, LinkState
 from akshi_mesh.transport.errors import (
@@ -214,6 +215,7 @@ class Peers:
             "comparison": self._comparison.result(key),
             "remarks": self._node.journal.remarks_on(key) + self._node.files.remarks_on(key),
             "files": files,
+            "removal": self._node.journal.open_removal(key),
         }
 
     def _via(self, link: LinkInfo | None) -> str | None:
@@ -250,6 +252,8 @@ class Peers:
                 self._why_too_old(key, link),
                 upgrade_hint(self._name_of(key), RELEASE),
             )
+        if self._node.hold.holds(AccessKind.PEERS):
+            return "hold", NO_LINKS, CONFIRM
         if link is not None and link.last_failure:  # a live link can stall or share its key
             return link.cause or "other", link.last_failure, link.hint or ""
         if ahead_ms := self._mesh.clocks.ahead_ms(key):
@@ -374,7 +378,6 @@ class NodeService:
         moment = now()
         up_s = moment.mono_s - self._node.started.mono_s
         kept = protected_copy(self._home.database_path)
-        hold = self._node.hold.current
         return {
             "did": str(self.did),
             "member": self.peers.own_membership(),
@@ -411,11 +414,16 @@ class NodeService:
                 for key, label in self._node.trust.former_peers().items()
                 if label
             },
-            "hold": {"kinds": sorted(hold.kinds), "why": hold.why, "hint": CONFIRM}
-            if hold
-            else None,
+            "hold": self._hold(),
             "warnings": list(self._warnings()),
         }
+
+    def _hold(self) -> HoldInfo | None:
+        hold = self._node.hold.current
+        if hold is None:
+            return None
+        agents = [name for name, spec in self._node.agents.items() if self._node.hold.delays(spec)]
+        return {"kinds": sorted(hold.kinds), "agents": agents, "why": hold.why, "hint": CONFIRM}
 
     async def measure_disk(self) -> None:
         """Refresh the disk usage that `status` reports."""

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import structlog
 import trio
 
-from akshi_mesh.storage.hold import CONFIRM, AccessKind
+from akshi_mesh.storage.hold import CONFIRM, NO_LINKS, AccessKind
 from identity.keys import Did
 from sandbox.audit import AuditEvent
 from sync.errors import store_error
@@ -22,7 +22,7 @@ log = structlog.get_logger()
 def attach(node: NodeContext, supervisor: Supervisor) -> None:
     """Call this before the node's services start."""
     if node.hold.holds(AccessKind.PEERS):
-        node.links.shut("this node is on hold, and links with no peer", hint=CONFIRM)
+        node.links.shut(NO_LINKS, hint=CONFIRM)
     if node.hold.current is not None:
         node.runs.append(partial(_resume_when_lifted, node, supervisor))
 

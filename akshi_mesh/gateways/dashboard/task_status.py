@@ -10,6 +10,7 @@ from typing import Final
 
 from akshi_mesh.features.task.operations import TaskInfo, TimelineEntry
 from akshi_mesh.gateways.dashboard.wording import reason
+from akshi_mesh.storage.hold import CONFIRM
 
 _FOR_OPERATOR: Final = "it is waiting for an operator: "
 _PARKED: Final = "it is parked, and waits for "
@@ -27,6 +28,8 @@ def describe_status(task: TaskInfo, timeline: Sequence[TimelineEntry] = ()) -> s
         return reason(why)
     if task.get("is_held") and why.startswith(_FOR_OPERATOR):
         why = f"it is paused until you resume it: {why.removeprefix(_FOR_OPERATOR)}"
+    elif task["hint"] == CONFIRM:
+        why = "it is waiting until you confirm this node's access"
     elif why.startswith(_FOR_OPERATOR):
         why = f"it is waiting for an approval: {why.removeprefix(_FOR_OPERATOR)}"
     elif why.startswith(_PARKED):

@@ -45,6 +45,7 @@ from akshi_mesh.gateways.dashboard.peer_rights import peer_rights
 from akshi_mesh.gateways.dashboard.session import BrowserSession
 from akshi_mesh.gateways.dashboard.task_status import describe_status
 from akshi_mesh.gateways.dashboard.times import clock, due, iso, owner_zone, zone_name
+from akshi_mesh.gateways.dashboard.withheld import hold_effects
 from akshi_mesh.gateways.dashboard.wording import capability, infinitive, right, writer
 from akshi_mesh.presentation.escape import escape_text, unhidden
 from akshi_mesh.presentation.exact import mark_outer_newlines, revealed
@@ -139,15 +140,23 @@ class View:
         return f"{'self' if did == self.node['did'] else self.names.get(did, did)}/{agent}"
 
     @property
+    def agents_on_hold(self) -> Sequence[str]:
+        """The agents whose tasks wait until the owner confirms the node's access."""
+        hold = self.node.get("hold")
+        return hold["agents"] if hold else ()
+
+    @property
     def waiting(self) -> dict[str, int]:
         """The number of items that need the owner's attention, by page path."""
         offers = sum(len(peer["offers"]) for peer in self.node["peers"])
+        removals = sum(bool(peer.get("removal")) for peer in self.node["peers"])
         counts = {
+            "/": 1 if self.node.get("hold") else 0,
             "/approvals": self.node["approvals_waiting"],
             "/chat": self.node.get("unread_posts", 0),
             "/agents": sum(bool(agent["hint"] or lacks_of(agent)) for agent in self.node["agents"]),
             "/tasks": self.node["tasks_held"],
-            "/devices": len(self.knocks) + offers,
+            "/devices": len(self.knocks) + offers + removals,
             "/journals": len(self.session.conflicted),
         }
         return {path: count if path in self.pages else 0 for path, count in counts.items()}
@@ -263,7 +272,7 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
     found.filters["prose"] = lambda text: escape(shown_as_prose(text))
     found.filters["revealed"] = shown_for_approval
     found.filters["infinitive"] = infinitive
-    found.filters.update(hint_parts=hint_parts, rights=peer_rights)
+    found.filters.update(hint_parts=hint_parts, rights=peer_rights, hold_effects=hold_effects)
     # Without the context, Jinja would evaluate it for a constant while it compiles the template.
     found.filters["runnable"] = jinja2.pass_context(lambda _, text: runnable(text))
     found.globals["static"] = static_url

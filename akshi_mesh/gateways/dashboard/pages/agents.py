@@ -37,16 +37,18 @@ _CONDITIONS: Final = {
 }
 
 
-def _state(agent: AgentInfo, questions: dict[str, str]) -> tuple[str, str, str]:
+def _state(view: View, agent: AgentInfo, questions: dict[str, str]) -> tuple[str, str, str]:
     """Return the style, label and icon of an agent's status badge."""
     if agent["name"] in questions and agent["state"] != "stopped":
         return "you", "waiting for you", ""
+    if agent["name"] in view.agents_on_hold and agent["state"] != "stopped":
+        return "warn", "on hold", "clock"
     if (state := readiness(agent)) != agent["state"]:
         return "warn", describe_readiness(state), ""
     if agent["state"] == "ready" and agent["tasks_running"]:
         return "fine", "working", "clock"
     if agent["state"] == "ready" and (parked := agent.get("tasks_parked")):
-        return "fine", f"ready, {parked:,} parked", "clock"
+        return "fine", f"ready, {parked:,} waiting", "clock"
     return _CONDITIONS.get(agent["state"], ("warn", agent["state"], ""))
 
 
@@ -69,7 +71,7 @@ async def agents(view: View) -> Response:
         rows.append(
             {
                 "name": agent["name"],
-                "state": _state(agent, questions),
+                "state": _state(view, agent, questions),
                 "marks": {key: _mark(rights.approval.get(key)) for key in CAPABILITY_NAMES},
                 "repository": rights.workspace,
                 "tasks": ended.completed + ended.failed if ended else 0,
@@ -112,7 +114,7 @@ async def agent(view: View) -> Response:
         "agent.j2",
         asks_labels=isinstance(view.problem, LabelsUndecided),
         agent=info,
-        state=_state(info, questions),
+        state=_state(view, info, questions),
         question=questions.get(name, ""),
         why=info["why"],
         lacks=lacks_of(info),

@@ -10,7 +10,7 @@ import trio
 from starlette.responses import Response
 
 from akshi_mesh.api.readiness import lacks_of
-from akshi_mesh.api.shapes import JournalInfo, PeerInfo
+from akshi_mesh.api.shapes import JournalInfo, PeerInfo, PeerRemoval
 from akshi_mesh.config.model import NO_MODEL_NOTE
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditCheck
@@ -24,7 +24,7 @@ from akshi_mesh.features.spend.operations import SpendInfo
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard.menu import used_journals
 from akshi_mesh.gateways.dashboard.pages.approvals import waiting
-from akshi_mesh.gateways.dashboard.pages.peers import read_only_offers, row, short
+from akshi_mesh.gateways.dashboard.pages.peers import WITHHELD, read_only_offers, row, short
 from akshi_mesh.gateways.dashboard.pages.tasks import paused
 from akshi_mesh.gateways.dashboard.view import Get, View
 from akshi_mesh.gateways.dashboard.wording import activity_lines
@@ -50,7 +50,7 @@ _EVENTS: Final = (
 
 # Skip warnings that mention these commands or notes; the page has its own rows for them. The API
 # returns warnings as plain strings, so this relies on command names and a shared constant.
-_LISTED: Final = (" task resume ", " peers pending", NO_MODEL_NOTE)
+_LISTED: Final = (" task resume ", " peers pending", " trust confirm", NO_MODEL_NOTE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,10 +91,11 @@ async def home(view: View) -> Response:
     check = await view.call(audit_operations.last_check)
     asks = await waiting(view)
     peers = [row(peer) for peer in node["peers"]]
+    removals = [removal for peer in node["peers"] if (removal := peer.get("removal"))]
     reminders = await _reminders(view)
     journals = used_journals(node)
     journal_rows = await _journal_rows(view, journals[:COUNTED_MAX])
-    is_new = not (node["agents"] or node["peers"] or journals)
+    is_new = not (node["agents"] or node["peers"] or journals or node.get("hold"))
     lacking = {
         agent["name"]: lacks[0]
         for agent in node["agents"]
@@ -115,11 +116,8 @@ async def home(view: View) -> Response:
         knocks_left_out=max(0, len(view.knocks) - NAMED_MAX),
         offers=[(peer, journal) for peer in peers for journal in peer["offers"]],
         read_only_offers=await read_only_offers(view),
-        warnings=[
-            warning
-            for warning in node["warnings"]
-            if not any(known in warning for known in _LISTED)
-        ],
+        removals=removals,
+        warnings=_other_warnings(node["warnings"], removals),
         journals=journal_rows[:JOURNALS_MAX],
         conflicted=[item for item in journal_rows if item.info["name"] in view.session.conflicted],
         journals_left_out=len(journals[JOURNALS_MAX:]),
@@ -129,6 +127,11 @@ async def home(view: View) -> Response:
         happened=happened[:HAPPENED_MAX],
     )
     return await trio.to_thread.run_sync(page)  # there may be hundreds of rows
+
+
+def _other_warnings(warnings: list[str], removals: list[PeerRemoval]) -> list[str]:
+    listed = (*_LISTED, *(removal["hint"] for removal in removals))
+    return [warning for warning in warnings if not any(known in warning for known in listed)]
 
 
 async def _journal_rows(view: View, journals: list[JournalInfo]) -> list[JournalRow]:
@@ -251,6 +254,8 @@ def _is_blocked(peer: PeerInfo) -> bool:
 def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
     """Yield a health warning for peers that are down, or one summary if all are connected."""
     wanted = [peer for peer in peers if peer["state"] != "idle" and not _is_switched_off(peer)]
+    # The waiting items explain these. Such a peer is not down: this node refuses to link with it.
+    wanted = [peer for peer in wanted if peer.get("cause") not in WITHHELD]
     down = [peer for peer in wanted if peer["state"] != "linked" or _is_blocked(peer)]
     for peer in down[:NAMED_MAX]:
         queued = peer["tasks"]["queued"]
@@ -283,7 +288,8 @@ def _rounded(amount: Money) -> str:
 def _rest(view: View, spent: SpendInfo, check: AuditCheck | None) -> Iterator[Health]:
     agents = view.node["agents"]
     sandbox = view.node["sandbox"]
-    ready = sum(agent["state"] in {"ready", "starting"} and not lacks_of(agent) for agent in agents)
+    free = [agent for agent in agents if agent["name"] not in view.agents_on_hold]
+    ready = sum(agent["state"] in {"ready", "starting"} and not lacks_of(agent) for agent in free)
     if agents:
         is_fine = ready == len(agents)
         text = (

@@ -12,6 +12,7 @@ from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.directory import operations
 from akshi_mesh.gateways.dashboard.messages import path_of
 from akshi_mesh.gateways.dashboard.pages.deployments import deployments
+from akshi_mesh.gateways.dashboard.pages.peers import WITHHELD
 from akshi_mesh.gateways.dashboard.view import Get, View
 
 PAGE: Final = 50
@@ -55,6 +56,7 @@ def _row(machine: operations.Machine, peer: PeerInfo | None) -> dict[str, Any]:
         "path": "/agents" if machine.state == "here" else peer and f"/peers/{machine.did}",
         "agents": agents[:AGENTS_SHOWN],
         "more": len(agents[AGENTS_SHOWN:]),
+        "absence": WITHHELD.get(peer.get("cause", "") if peer else "", "offline"),
         "why": why,
         "hint": hint,
     }

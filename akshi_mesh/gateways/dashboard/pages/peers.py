@@ -30,6 +30,8 @@ DRAWN_MAX: Final = 6  # with more peers, the table is clearer than a diagram
 SOON_S: Final = 10.0  # no countdown is shown for a retry this soon
 NAME_CHARS: Final = 11  # the longest name that fits in a diagram node
 HOURS: Final = {"1": "for 1 hour", "24": "for 1 day", "168": "for 7 days"}
+# The labels of the peers that this node refuses to link with, by cause.
+WITHHELD: Final = {"suspended": "suspended", "hold": "on hold"}
 # Diagram layout: x positions in percent, by the number of peers in a row, and row height in pixels.
 _COLUMNS: Final = {1: (50.0,), 2: (25.0, 75.0), 3: (17.0, 50.0, 83.0)}
 _ROW: Final = 118
@@ -52,7 +54,10 @@ def row(peer: PeerInfo) -> dict[str, Any]:
     """Return the template variables for a peer."""
     waiting = peer["tasks"]["queued"]
     kind = "warn"
-    if peer.get("condition") == "blocked":
+    cause = peer.get("cause", "")
+    if cause in WITHHELD:
+        label = WITHHELD[cause]
+    elif peer.get("condition") == "blocked":
         label = "blocked"
     elif peer["state"] == "linked":
         kind = "fine"
@@ -72,7 +77,10 @@ def row(peer: PeerInfo) -> dict[str, Any]:
         "path": f"/peers/{peer['did']}",
         "kind": kind,
         "words": label,
-        "hint": remedy_of(peer),
+        "is_withheld": cause in WITHHELD,
+        "removal": peer.get("removal"),
+        # The pages have a notice that gives the commands, and says what to check before them.
+        "hint": "" if cause in WITHHELD else remedy_of(peer),
         "backlog": describe_backlog(peer),
         "unaccepted": peer.get("unaccepted", ()),
         # These times stand still, so that the page's ETag does not change on every poll.
@@ -131,11 +139,14 @@ async def read_only_offers(view: View) -> set[tuple[str, str]]:
     return found
 
 
+def _is_listed(peer: PeerInfo) -> bool:
+    # Devices lists the owner's own, unless one of them waits for an answer here.
+    return bool(peer["offers"] or peer.get("removal") or not peer.get("device_role"))
+
+
 async def peers(view: View) -> Response:
     knocks = view.knocks
-    # Devices lists the owner's own, unless one of them waits for an answer here.
-    others = (peer for peer in view.node["peers"] if peer["offers"] or not peer.get("device_role"))
-    rows = list(map(row, others))
+    rows = [row(peer) for peer in view.node["peers"] if _is_listed(peer)]
     rows.sort(key=lambda peer: peer["kind"] == "fine")  # problems first
     drawn, own_y, height = picture(rows) if 0 < len(rows) <= DRAWN_MAX else ([], 0, 0)
     trusted = [

@@ -3,10 +3,8 @@
 import json
 import re
 import shlex
-from contextlib import asynccontextmanager
 
 import pytest
-import trio
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.commands.journal.removal_command import _parse_limit
@@ -14,63 +12,26 @@ from akshi_mesh.features.invite import journal_rights
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.trust import operations as trust
-from akshi_mesh.process.machine_clock import now
 from bench.local_node import local_node
 from identity.files import load_trust
 from identity.trust_entries import RemovalState, UpstreamRemoval
 from testnet.processes import NodeProcess
-from tests.akshi_mesh.features.files.linked_nodes import WAIT_S, LinkedNode, nodes, until
-from tests.akshi_mesh.features.journal.sites import join, shows
+from tests.akshi_mesh.features.files.linked_nodes import WAIT_S, LinkedNode, until
+from tests.akshi_mesh.features.journal.district import (
+    PRIVATE,
+    district,
+    moment,
+    remove,
+    write,
+)
+from tests.akshi_mesh.features.journal.sites import shows
 
 pytestmark = pytest.mark.slow("processes")
-
-PRIVATE = "patients-north"
-BOTH = ["journal:stock", f"journal:{PRIVATE}", "a2a:*"]
 
 
 @pytest.fixture(autouse=True)
 def _patient_join(monkeypatch):
     monkeypatch.setattr(journal_rights, "NAMES_WAIT_S", WAIT_S)
-
-
-@asynccontextmanager
-async def district(path, *, prepare=None, **options):
-    """Yield a top, a district and its laptop, which has written once to each journal."""
-    async with nodes(path, hq="", north="", n1="") as (hq, north, n1):
-        north.told = []
-        north.node.notify.announce_problem = lambda _who, sentence: north.told.append(sentence)
-        await join(north, hq)
-        if prepare:
-            prepare(north, n1)
-        await join(n1, north, invite={"allow": BOTH}, **options)
-        await write(n1, hq, north, 1)
-        yield hq, north, n1
-
-
-async def write(n1, hq, north, count):
-    entry = await n1.node.call(journals.append, "stock", "rope")
-    await n1.node.call(journals.append, PRIVATE, "Ann")
-    await shows(north, count, PRIVATE)
-    await shows(north, count)
-    if north.node.mesh.journals.trees.is_tree_link("stock", n1.key):
-        await until(lambda: hq.node.mesh.journals.trees.view.inviter_of("stock", n1.key))
-    await shows(hq, count)
-    return entry
-
-
-async def moment():
-    """Return a time that is later than all that happened so far, and earlier than all to come."""
-    await trio.sleep(0.002)
-    time_ms = now().wall_ms
-    await trio.sleep(0.002)
-    return time_ms
-
-
-async def remove(hq, north, n1, **limit):
-    limit = limit or {"after_ms": await moment()}
-    report = await hq.node.call(journals.remove_writer, str(n1.node.did), **limit)
-    await until(lambda: n1.key in north.node.trust.store.removals)
-    return report
 
 
 async def state(north):

@@ -1,0 +1,23 @@
+"""Say in the owner's words what a node on hold does not do."""
+
+from typing import Final
+
+from akshi_mesh.api.shapes import HoldInfo
+from akshi_mesh.storage.hold import AccessKind
+
+_EFFECTS: Final[dict[str, str]] = {
+    AccessKind.PEERS: "It links with no peer, so journals do not sync.",
+    AccessKind.TOKENS: "It refuses the tokens that its clients had.",
+    AccessKind.SECRETS: "It uses no secret, such as an API key.",
+    AccessKind.MONEY: "It makes no payment.",
+    AccessKind.AGENTS: "Its agents do not use the network.",
+}
+
+
+def hold_effects(hold: HoldInfo) -> list[str]:
+    """Return a sentence for each kind of access that is on hold, and one for the waiting tasks."""
+    kinds = [kind for kind in AccessKind if kind in hold["kinds"]]
+    effects = [_EFFECTS.get(kind, f"It accepts no {kind}.") for kind in kinds]
+    if hold["agents"]:
+        effects.append(f"Tasks of {', '.join(hold['agents'])} wait.")
+    return effects
