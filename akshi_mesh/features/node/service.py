@@ -173,6 +173,7 @@ class Peers:
         cause, why, hint = self._why_down(key, link)
         backlog = self._mesh.journals.peers.backlog(key)
         ended = self._mesh.journals.peers.ended(key)
+        removal = self._node.journal.open_removal(key)
         files = self._node.files.with_peer(key)
         behind = (files and files["to_send"]) or backlog.entries
         address = self._address(key, link, trusted)
@@ -195,7 +196,8 @@ class Peers:
             "bytes_in": link.bytes_received if link else 0,
             "bytes_out": link.bytes_sent if link else 0,
             "tasks": task_counts(self._mesh, key),
-            "offers": self._node.journal.open_offers(key),
+            # A key that may be stolen would otherwise offer the journals that it has just lost.
+            "offers": [] if removal else self._node.journal.open_offers(key),
             "release": self._mesh.support.release_of(key),
             "lacks": lacks,
             "upgrade": upgrade_hint(self._name_of(key), RELEASE) if is_outdated else "",
@@ -215,7 +217,7 @@ class Peers:
             "comparison": self._comparison.result(key),
             "remarks": self._node.journal.remarks_on(key) + self._node.files.remarks_on(key),
             "files": files,
-            "removal": self._node.journal.open_removal(key),
+            "removal": removal,
         }
 
     def _via(self, link: LinkInfo | None) -> str | None:

@@ -6,6 +6,7 @@ A task and an audit record store that reason only as text, such as `FAULT-CODE: 
 import re
 from typing import Final
 
+from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import FaultCode
 from sandbox.rules import budget
 
@@ -24,6 +25,15 @@ _CLAUSES: Final = {
     "unavailable": "",
 }
 _DENIED: Final = re.compile(r'(?<![^\s"])(?:approval-denied: (?:approval_denied)?|approval_denied)')
+# The two forms of `MissingRight`, which name a capability or a section of the configuration.
+_NO_CAPABILITY: Final = re.compile(r"\bagent (\S{1,64}) has no capability (\w{1,32})\b")
+_NOT_LISTED: Final = re.compile(r" is not in \[agents\.\w{1,32}\] (allowed|writable) of agent ")
+_LISTS: Final = {"allowed": " is not allowed for ", "writable": " is not writable for "}
+
+
+def _no_permission(found: re.Match[str]) -> str:
+    declared = DECLARATIONS.get(found[2])
+    return f"{found[1]} lacks the permission “{declared.title}”" if declared else found[0]
 
 
 def without_codes(why: str) -> str:
@@ -35,4 +45,6 @@ def without_codes(why: str) -> str:
     denied = "the request was denied"
     why = _DENIED.sub(lambda found: f"{denied}: " if found[0].endswith(" ") else denied, why)
     why = _CODE.sub(lambda found: "" if found[1] in _REDUNDANT else found[0], why)
+    why = _NO_CAPABILITY.sub(_no_permission, why)
+    why = _NOT_LISTED.sub(lambda found: _LISTS[found[1]], why)
     return _WORD_CODE.sub(lambda found: _CLAUSES[found[1]], why)

@@ -199,3 +199,21 @@ async def test_refused_call_shows_its_reason_without_the_code(path):
         text = (await browser.ask(path)).text
     assert "nothing is left" in text
     assert "budget_exceeded" not in text
+
+
+@pytest.mark.parametrize(
+    ("missing", "shown"),
+    [
+        (MissingRight("clerk", "http_fetch"), "clerk lacks the permission “Web”"),
+        (
+            MissingRight("clerk", "http_fetch", "GET https://a.org", "endpoints"),
+            "GET https://a.org is not allowed for clerk",
+        ),
+        (
+            MissingRight("clerk", "filesystem", "/notes", "filesystem", "writable"),
+            "/notes is not writable for clerk",
+        ),
+    ],
+)
+def test_missing_permission_is_named_as_on_the_page_of_its_agent(missing, shown):
+    assert reason(f"capability-denied: {missing}") == shown

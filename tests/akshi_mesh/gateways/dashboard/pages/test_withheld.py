@@ -91,9 +91,10 @@ async def test_pages_give_both_choices_for_a_peer_that_was_removed_above(tmp_pat
         paths = ("/", "/peers", f"/peers/{n1.node.did}")
         home, peers, peer = [words(await browser.ask(path)) for path in paths]
 
-        assert "1 item is waiting for you" in home, home[250:]
+        assert "1 item is waiting for you" in home
         for text in (home, peers, peer):
             assert text.count("hq has removed n1") == 1
+            assert "offers" not in text
             assert ("it is suspended here" in text) == is_suspended
             assert f"edits in '{PRIVATE}': akshi-node trust remove n1 --undo-after" in text
             assert "not stolen: akshi-node trust add n1 --reinstate" in text
@@ -106,4 +107,4 @@ async def test_pages_give_both_choices_for_a_peer_that_was_removed_above(tmp_pat
 
         await north.node.call(trust.add, "n1", reinstate=True)
         for path in paths:
-            assert not re.search("has removed|suspended", words(await browser.ask(path)))
+            assert not re.search("has removed|is suspended", words(await browser.ask(path)))
