@@ -163,7 +163,7 @@ def _call(line: AuditLine) -> ShownCall:
     function = _SHOWN[line["function"]]
     kind, verdict = _VERDICTS[line["event"]]
     mark: Mark = "call" if function.effect in {Effect.NONE, Effect.READ} else "effect"
-    if kind == "bad" or line["event"] == "failed":
+    if kind == "bad" or line["event"] in ("failed", "withdrawn"):
         mark = "no"
     elif line["event"] == "asked":
         mark = "asked"

@@ -7,6 +7,7 @@ from akshi_mesh.storage.hold import AccessKind
 
 _EFFECTS: Final[dict[str, str]] = {
     AccessKind.PEERS: "It links with no peer, so journals do not sync.",
+    AccessKind.MEMBERS: "It does not link with the members of a fleet.",
     AccessKind.TOKENS: "It refuses the tokens that its clients had.",
     AccessKind.SECRETS: "It uses no secret, such as an API key.",
     AccessKind.MONEY: "It makes no payment.",
@@ -16,8 +17,7 @@ _EFFECTS: Final[dict[str, str]] = {
 
 def hold_effects(hold: HoldInfo) -> list[str]:
     """Return a sentence for each kind of access that is on hold, and one for the waiting tasks."""
-    kinds = [kind for kind in AccessKind if kind in hold["kinds"]]
-    effects = [_EFFECTS.get(kind, f"It accepts no {kind}.") for kind in kinds]
+    effects = [_EFFECTS[kind] for kind in AccessKind if kind in hold["kinds"]]
     if hold["agents"]:
         effects.append(f"Tasks of {', '.join(hold['agents'])} wait.")
     return effects

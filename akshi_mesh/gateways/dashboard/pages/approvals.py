@@ -271,6 +271,7 @@ async def answer(view: View) -> Response:
         flash = await (_always(view, shown) if chosen == "always" else _once(view, shown))
     except ControlError:
         if not await _is_repeat(view, _id(view), shown):
+            await _refuse_if_late(view)
             raise
         flash = f"That request was already {'denied' if chosen == 'deny' else 'allowed'}."
     if CHAT.fullmatch(back := view.form.get("from", "")):
@@ -318,6 +319,16 @@ async def _is_repeat(view: View, request_id: str, shown: bytes) -> bool:
     notes = {vote["note"] for vote in info["votes"]} & set(_FACT_NOTES.values())
     wanted_notes = {_FACT_NOTES[chosen]} if chosen in _FACT_NOTES else set()
     return info["state"] in {"approved", "used"} and notes == wanted_notes
+
+
+async def _refuse_if_late(view: View) -> None:
+    """Raise Denied in the owner's words if the request has ended without an answer."""
+    try:
+        info = await view.call(operations.show, _id(view))
+    except ControlError:
+        return
+    if ending := {"withdrawn": "was withdrawn", "expired": "expired"}.get(info["state"]):
+        raise Denied(f"your answer had no effect, because the request {ending} first")
 
 
 async def _once(view: View, shown: bytes) -> str:

@@ -28,6 +28,7 @@ from akshi_mesh.gateways.dashboard.pages.peers import WITHHELD, read_only_offers
 from akshi_mesh.gateways.dashboard.pages.tasks import paused
 from akshi_mesh.gateways.dashboard.view import Get, View
 from akshi_mesh.gateways.dashboard.wording import activity_lines
+from akshi_mesh.presentation.human import plural
 from sandbox.builtin import ASSISTANT
 from sandbox.rules.budget import MICRO, Money
 
@@ -254,7 +255,8 @@ def _is_blocked(peer: PeerInfo) -> bool:
 def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
     """Yield a health warning for peers that are down, or one summary if all are connected."""
     wanted = [peer for peer in peers if peer["state"] != "idle" and not _is_switched_off(peer)]
-    # The waiting items explain these. Such a peer is not down: this node refuses to link with it.
+    withheld = [peer for peer in peers if peer.get("cause") in WITHHELD]
+    # Such a peer is not down: this node refuses to link with it, as a waiting item explains.
     wanted = [peer for peer in wanted if peer.get("cause") not in WITHHELD]
     down = [peer for peer in wanted if peer["state"] != "linked" or _is_blocked(peer)]
     for peer in down[:NAMED_MAX]:
@@ -271,7 +273,10 @@ def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
     yield from islice(_unnamed_gaps(peers), NAMED_MAX)
     if len(down) > NAMED_MAX:
         yield Health("warn", "/peers", f"{len(down) - NAMED_MAX} more peers", " are down")
-    if wanted and not down and all(peer.get("device_role") for peer in wanted):
+    if withheld:
+        count = plural(len(withheld), "peer")
+        yield Health("warn", "/peers", count, " cannot link until you decide")
+    elif wanted and not down and all(peer.get("device_role") for peer in wanted):
         count = "1 other device" if len(wanted) == 1 else f"{len(wanted)} other devices"
         yield Health("fine", "/devices", count, " online")
     elif wanted and not down:

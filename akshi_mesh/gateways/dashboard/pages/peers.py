@@ -169,6 +169,7 @@ async def peers(view: View) -> Response:
         rights={entry.did: entry.allow for entry in trusted if entry.kind == "node"},
         approvers={entry.did for entry in trusted if entry.approves},
         fleets=fleets,
+        suspended={peer["did"] for peer in rows if peer.get("cause") == "suspended"},
         read_only_offers=await read_only_offers(view),
         invitations=await view.call(invite_operations.list_),
         **_choices(view),

@@ -59,6 +59,7 @@ _BADGES: Final = {
     "expired": ("bad", "no answer"),
     "unknown": ("warn", "outcome unknown"),
 }
+_BY_OWNER: Final = re.compile(r"\Aby self(?=[:,]|\Z)")
 _SHOWN_AS_ENTRIES: Final = ("step.end", "task.decide")  # host functions
 _KINDS: Final = {"normal": "fine", "warning": "warn", "error": "bad"}  # badge styles
 
@@ -337,6 +338,7 @@ class Timeline:
     ) -> Timeline:
         began = min(span.began_ms for span in spans)
         known = [span.ended_ms or span.began_ms for span in spans]
+        known += (entry["at_ms"] for entry in entries)
         ended = max([*known, *(call.at_ms for call in calls), began + 1])
         scale = 98 / (ended - began)
 
@@ -443,7 +445,7 @@ def _entry_row(entry: TimelineEntry, agent: str, began: int) -> LineStep:
     if entry["kind"] == "event":
         what = "stored an event" if entry["status"] == "sent" else "waited for an event from"
     if entry["detail"]:  # the voters precede the agent's text, which could imitate them
-        what += f", answered {entry['detail']}:"
+        what += f", answered {_BY_OWNER.sub('by you', entry['detail'])}:"
     after = took(max(0, entry["at_ms"] - began))
     return LineStep(after, agent, what, entry["name"], *_badge(entry["status"] or "incomplete"))
 

@@ -74,3 +74,8 @@ def test_every_function_with_effect_has_description() -> None:
     assert DOES.keys() - {"filesystem.mount", "postgres.use", "step.begin"} == {
         function.name for function in functions if function.effect is not Effect.NONE
     }
+
+
+def test_call_whose_request_was_withdrawn_is_not_drawn_as_an_effect() -> None:
+    (call,) = host_calls([line("asked", 1), line("withdrawn", 1)])
+    assert (call.verdict, call.mark) == ("withdrawn", "no")

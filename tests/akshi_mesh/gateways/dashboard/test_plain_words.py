@@ -217,3 +217,17 @@ async def test_refused_call_shows_its_reason_without_the_code(path):
 )
 def test_missing_permission_is_named_as_on_the_page_of_its_agent(missing, shown):
     assert reason(f"capability-denied: {missing}") == shown
+
+
+@pytest.mark.parametrize(
+    ("state", "said"), [("withdrawn", "was withdrawn"), ("expired", "expired")]
+)
+async def test_late_answer_says_that_it_had_no_effect(state, said):
+    request = question("task.decide", "Ship?", "null", capability="decision") | {"state": state}
+    api = api_with(request)
+    api.changed[approvals.answer] = Denied(f"approval apr-01 is {state}")
+    async with serving(api) as browser:
+        await browser.log_in()
+        form = {"csrf": await browser.csrf(), "hash": HASH, "answer": "allow"}
+        page = await browser.ask("/approvals/self/apr-01", form=form)
+    assert f"your answer had no effect, because the request {said}" in page.text

@@ -188,3 +188,18 @@ async def test_page_has_the_whole_input_or_says_that_it_is_gone() -> None:
     assert "no longer stores the rest" not in page
     assert "no longer stores the rest" in (await pages_of(title=title))[0]
     assert "input-h" not in (await pages_of(title="short", input="short"))[0]
+
+
+def test_timeline_reaches_the_last_decision_and_names_the_owner() -> None:
+    decision: Any = {"at_ms": 1_400, "kind": "decision", "name": "Ship?", "status": "denied"}
+    entries = [decision | {"detail": detail} for detail in ("by self: by self", "by selfie")]
+    line = Timeline.of([span(TASK, "self", "clerk", 1_000, None)], [], entries)
+    assert line.ticks[-1][1] == "400 ms"
+    answers = [step.what.partition("answered ")[2] for step in line.steps]
+    assert answers == ["by you: by self:", "by selfie:"]
+
+
+async def test_page_of_a_paused_task_does_not_say_that_its_agent_paused_it() -> None:
+    page, _ = await pages_of(is_held=True)
+    assert 'agent <a href="/agents/clerk">' in page
+    assert "by <a" not in page

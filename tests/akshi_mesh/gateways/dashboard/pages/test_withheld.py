@@ -8,6 +8,7 @@ from akshi_mesh.features.invite import journal_rights
 from akshi_mesh.features.node import operations as node
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
+from akshi_mesh.gateways.dashboard.withheld import hold_effects
 from akshi_mesh.presentation import diagnostics
 from akshi_mesh.storage.hold import CONFIRM, EVERYTHING, AccessKind, place_hold
 from bench.local_node import local_node
@@ -77,6 +78,10 @@ async def test_home_of_an_empty_node_lists_only_what_is_on_hold(tmp_path):
     assert not re.search("no peer|no secret|no payment|Tasks of", home)
 
 
+def test_each_kind_of_access_has_its_own_sentence():
+    assert len(set(hold_effects({"kinds": list(AccessKind), "agents": []}))) == len(AccessKind)
+
+
 @pytest.mark.parametrize("is_suspended", [True, False])
 async def test_pages_give_both_choices_for_a_peer_that_was_removed_above(tmp_path, is_suspended):
     def trust_first(north, n1):
@@ -100,8 +105,11 @@ async def test_pages_give_both_choices_for_a_peer_that_was_removed_above(tmp_pat
             assert "not stolen: akshi-node trust add n1 --reinstate" in text
         assert ("It may" in peer, "Allow more" in peer) == (not is_suspended, not is_suspended)
         if is_suspended:
-            assert "n1 is down" not in home
-            row = peers.rpartition(" n1 ")[2].partition(" hq ")[0]
+            assert "1 peer cannot link until you decide" in home
+            assert not re.search("is down|peers linked", home)
+            assert f"write the journal {PRIVATE}" not in peers
+            row = peers.partition("Tasks sent n1 suspended")[2].partition(" hq ")[0]
+            assert row
             assert not re.search("up to date|It may|akshi-node status", row + peer)
             assert "n1" not in words(await browser.ask("/machines"))
 
