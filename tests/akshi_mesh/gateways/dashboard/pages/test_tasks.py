@@ -5,19 +5,21 @@ from typing import Any
 import pytest
 
 from akshi_mesh.features.approvals import operations as approvals
+from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskSpan
 from akshi_mesh.gateways.dashboard.host_calls import host_calls
 from akshi_mesh.gateways.dashboard.pages.tasks import FILTERS, LANES_MAX, Timeline, row
 from sync.tasks.messages import TITLE_CHARACTERS_MAX
 from tests.akshi_mesh.gateways.dashboard.pages.world import (
+    AGENT,
     MADE,
     RECORD,
     TASK,
     TASK_INFO,
     hostile_node,
 )
-from tests.akshi_mesh.gateways.dashboard.serving import serving
+from tests.akshi_mesh.gateways.dashboard.serving import STATUS, FakeApi, serving
 
 
 def span(task_id: str, node: str, agent: str, began_ms: int, ended_ms: int | None) -> TaskSpan:
@@ -203,3 +205,14 @@ async def test_page_of_a_paused_task_does_not_say_that_its_agent_paused_it() -> 
     page, _ = await pages_of(is_held=True)
     assert 'agent <a href="/agents/clerk">' in page
     assert "by <a" not in page
+
+
+async def test_home_says_why_a_task_is_paused_without_an_operator() -> None:
+    info = {**TASK_INFO, "is_held": True, "expires_ms": 9_000}
+    info["why"] = "it is waiting for an operator: the node was restored"
+    status = {**STATUS, "agents": [AGENT], "tasks_held": 1}
+    api = FakeApi({node_operations.status: status, operations.list_: [info], operations.get: info})
+    async with serving(api) as browser:
+        await browser.log_in()
+        page = await browser.ask("/")
+    assert "It is paused until you resume it: the node was restored" in page.text

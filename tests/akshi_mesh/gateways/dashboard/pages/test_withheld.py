@@ -56,6 +56,8 @@ async def test_pages_say_what_waits_for_the_hold_until_it_is_confirmed(tmp_path)
         for text in (table, page):
             assert "waiting until you confirm this node's access" in text
             assert "an approval" not in text
+        assert "See what waits, and how to confirm" in page
+        assert CONFIRM not in page
         assert re.search("clerk on hold .* echo (ready|starting)", agents)
         for text in (peers, peer):
             assert "links with no peer" in text
