@@ -146,7 +146,10 @@ async def test_suggested_commands_name_the_home_by_its_absolute_path(tmp_path, m
 async def test_only_a_peer_with_an_address_can_be_tried_now(tmp_path):
     async with nodes(tmp_path, office="", shop="") as (office, shop), browsing(office) as browser:
         office.node.trust.add(str(shop.node.did), name="shop")
-        assert "Try now" not in words(await browser.ask(page_of(shop)))
+        text = words(await browser.ask(page_of(shop)))
+        assert not re.search("Try now|Next attempt", text)
+        assert "Last seen never" in text
+        assert "never connected" in words(await browser.ask("/peers"))
         office.node.trust.add(str(shop.node.did), address=str(shop.node.node.bound))
         page = await press(browser, await browser.ask(page_of(shop)), "Try now")
         assert 'id="problem"' in page.text  # the shop does not trust the office
