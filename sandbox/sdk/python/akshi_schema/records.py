@@ -177,9 +177,19 @@ class RecordCodec:
     def __reduce__(self) -> tuple[Any, ...]:
         return RecordCodec, (self.kind, self._store_validated)
 
-    @converting_for(Purpose.RECORD_READ)
     def record(self, info: Mapping[str, Any], value: Any = None) -> Record[Any]:
         """Convert the API's `RecordInfo`. Pass `value` if that is converted already."""
+        # `converting_for` and `from_info` would take most of the time of a long list.
+        token = purpose.set(Purpose.RECORD_READ)
+        try:
+            conflicts = self._conflicts(info) if info["conflicts"] else {}
+            if value is None:
+                value = self._value(value_with_files(info))
+        finally:
+            purpose.reset(token)
+        return Record(info["id"], value, info["version"], conflicts, info["journal"], info["files"])
+
+    def _conflicts(self, info: Mapping[str, Any]) -> dict[str, list[ConflictValue]]:
         conflicts = {}
         for name, rivals in info["conflicts"].items():
             field = self._stored(name)
@@ -187,10 +197,7 @@ class RecordCodec:
                 from_info(ConflictValue, rival, value=_rival_value(field, info["journal"], rival))
                 for rival in rivals
             ]
-        if value is None:
-            value = self._value(value_with_files(info))
-        # `from_info` would take most of the time of a long list.
-        return Record(info["id"], value, info["version"], conflicts, info["journal"], info["files"])
+        return conflicts
 
     @converting_for(Purpose.RECORD_READ)
     def patch(self, info: Mapping[str, Any], journal: str = "") -> RecordPatch:
@@ -359,7 +366,9 @@ class RecordCodec:
                 local.append((field, condition))
 
         def matches(record: Record[Any], stored: Json | None = None) -> bool:
-            members = self.members(record.value) if local else {}
+            if not local:
+                return True
+            members = self.members(record.value)
             return all(
                 condition.is_met(members.get(field.attribute), (stored or {}).get(field.name))
                 for field, condition in local
