@@ -10,7 +10,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import PortRefused
 
-PEERS, TOKENS, SECRETS, MONEY, AGENTS = AccessKind
+PEERS, MEMBERS, TOKENS, SECRETS, MONEY, AGENTS = AccessKind
 
 
 @pytest.fixture
