@@ -492,9 +492,11 @@ class Home:
         """
         is_lost = self.has_lost_database
         mark = self.lost_path if is_lost else self.kept_path
-        if (is_lost or self._has_database()) and not mark.exists():
-            with suppress(OSError):  # if this fails, creating a database will fail too
+        with suppress(OSError):  # if this fails, creating a database will fail too
+            if (is_lost or self._has_database()) and not mark.exists():
                 mark.touch(mode=0o600)
+            elif is_lost and not self._has_database():
+                os.truncate(mark, 0)  # another loss needs a hold of its own; see storage/losses.py
 
     def _has_database(self) -> bool:
         try:

@@ -36,7 +36,20 @@ def test_lost_database_holds_all_but_trusted_peers_once(tmp_path, is_emptied):
     hold_lost_database(home)
     kinds = {AccessKind.AGENTS, AccessKind.MEMBERS, AccessKind.SECRETS}
     assert read_hold(home.hold_path).kinds == kinds
+    home.database_path.write_bytes(b"the record of the confirmation")
     lift_hold(home.hold_path)
     home.mark_database()
     hold_lost_database(home)
     assert read_hold(home.hold_path) is None
+
+
+def test_second_loss_holds_again_although_the_first_is_still_reported(tmp_path):
+    home = Home(tmp_path)
+    home.kept_path.touch()
+    for _ in range(2):
+        home.database_path.unlink(missing_ok=True)
+        home.mark_database()
+        home.database_path.write_bytes(b"a new database")
+        hold_lost_database(home)
+        assert read_hold(home.hold_path) is not None
+        lift_hold(home.hold_path)
