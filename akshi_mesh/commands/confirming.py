@@ -50,10 +50,13 @@ class HeldAccess:
     withdraw: Callable[[], object]
 
 
-def review_hold(session: Session, *, keeps_access: bool, may_ask: bool = True) -> None:
+def review_hold(
+    session: Session, *, keeps_access: bool, was_held: bool, may_ask: bool = True
+) -> None:
     """After a restore or a repair, list what is on hold, and lift the hold if the owner confirms.
 
-    `keeps_access` is a script's answer. The caller must not hold the home's lock.
+    `keeps_access` is a script's answer. It does not count if the node `was_held` for an earlier
+    event, of which the script knows nothing. The caller must not hold the home's lock.
     """
     hold_lost_database(session.home)
     hold = read_hold(session.home.hold_path)
@@ -66,7 +69,9 @@ def review_hold(session: Session, *, keeps_access: bool, may_ask: bool = True) -
         output.note(f"could not list the node's access: {failure}")
         held = None
     withdrawn: list[HeldAccess] | None = None
-    if keeps_access:
+    if keeps_access and was_held:
+        output.note("--keep-access does not confirm what was already on hold")
+    elif keeps_access:
         withdrawn = []
     elif held is not None and may_ask and sys.stdin.isatty():
         withdrawn = _ask(held)

@@ -51,6 +51,11 @@ class HoldState:
         if self.holds(kind):
             await self._lifted.wait()
 
+    async def wait_for_agent(self, agent: AgentSpec | None) -> None:
+        """Return once the hold does not delay `agent`."""
+        if self.delays(agent):
+            await self._lifted.wait()
+
     def delays(self, agent: AgentSpec | None) -> bool:
         """Return whether the tasks of `agent` wait, because they could need what is on hold."""
         if self.current is None or agent is None:

@@ -59,6 +59,8 @@ log = structlog.get_logger()
 class Clients(ClientTokens, PushClients, Protocol):
     """The registry of API clients and their tokens."""
 
+    on_confirmed: Callable[[], None]  # called when a suspended token works again
+
     def is_exposed(self, target: str) -> bool: ...
 
 
@@ -92,6 +94,7 @@ async def serve_clients(
         log.info("clients.open", address=url)
         async with trio.open_nursery() as nursery:
             pusher = Pusher(api, clients, config.push, linked, nursery)
+            clients.on_confirmed = pusher.resume
             cards = Cards(api, url, exposed, key_id=key_id, sign=sign, encoded=encoded)
             agents = A2AServer(api, find, cards.response, linked, pusher)
             handlers: dict[str, ClientHandler] = {

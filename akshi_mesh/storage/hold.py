@@ -20,6 +20,7 @@ CONFIRM: Final = "akshi-node trust confirm"
 NO_LINKS: Final = "this node is on hold, and links with no peer"
 _FORMAT: Final = 1
 _BYTES_MAX: Final = 4_096  # a real marker has about 200
+_WHY_CHARS_MAX: Final = 300  # even escaped, this fits into `_BYTES_MAX`
 
 
 class AccessKind(StrEnum):
@@ -87,9 +88,11 @@ def place_hold(path: Path, kinds: Iterable[AccessKind], why: str) -> None:
         return
     earlier = read_hold(path)
     if earlier is not None:
-        if held <= earlier.kinds and earlier is not UNREADABLE:
-            return
         held |= earlier.kinds
+    if earlier is not None and earlier is not UNREADABLE:
+        # The first reason matters most: it says how far back the owner has to remember.
+        both = f"{earlier.why}, and then {why}"
+        why = earlier.why if earlier.why.endswith(why) or len(both) > _WHY_CHARS_MAX else both
     stored = {"format": _FORMAT, "kinds": sorted(held), "why": why}
     replace_file(path, json.dumps(stored).encode())
 

@@ -34,7 +34,7 @@ from akshi_mesh.assistant.channels.messenger import (
 from akshi_mesh.assistant.channels.store import ChannelRow, all_channels
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.http.client import HttpClient, RequestContext
-from akshi_mesh.storage.hold import AccessKind
+from akshi_mesh.storage.hold import CONFIRM, AccessKind
 from sandbox.errors import MalformedInput, PortRefused, RequestFailed
 from sandbox.rules.endpoint import Url
 from sandbox.rules.secrets import OF_NODE, PLAIN
@@ -433,6 +433,8 @@ def _file_of(file: dict[str, Any], default_name: str) -> IncomingFile:
 
 
 async def _set_up(node: NodeContext, row: ChannelRow, token: str) -> ChannelRow:
+    if node.hold.holds(AccessKind.SECRETS):  # `_connect` would wait without a word
+        raise BadRequest("this node is on hold, and uses no secrets", hint=CONFIRM)
     hint = "copy the whole token from your chat with @BotFather"
     if not TOKEN.fullmatch(token):
         raise BadRequest("expected a bot token such as 123456:ABC-DEF…", hint=hint)

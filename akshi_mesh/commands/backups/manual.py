@@ -106,10 +106,11 @@ def restore_node(
     with open_backup(file, ask_backup) as content, installing.staging(session.home) as staged:
         with output.progress("restoring the node"):
             pieces.unpack(content, staged.path, str(file))
+        was_held = staged.hold_path.exists()
         restored = installing.install(session.home_hooks, session.home, staged, options)
     report_restore(session, restored)
     output.note("never run the old home again: peers refuse two nodes with one key")
-    review_hold(session, keeps_access=options.keeps_access, may_ask=not yes)
+    review_hold(session, keeps_access=options.keeps_access, was_held=was_held, may_ask=not yes)
     fail_if_damaged(restored)
     fail_for_loss(restored, loss_of_agents(session, restored))
     output.hint("akshi-node config check")

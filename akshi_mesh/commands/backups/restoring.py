@@ -95,6 +95,7 @@ def restore_device(
         port_notes = choose_free_ports(staged.config_path, ports)
         confirm = partial(_confirm_paths, yes=yes)
         options = replace(options, in_place=True, device=name, confirm=confirm)
+        was_held = staged.hold_path.exists()
         result = installing.install(session.home_hooks, home, staged, options)
     restored = replace(session, home=home, config_path=None)
     if is_second_home:
@@ -102,7 +103,7 @@ def restore_device(
     _introduce(restored, neighbors)
     report_restore(restored, replace(result, notes=(*port_notes, *result.notes)))
     _note_old_machine(home)
-    review_hold(restored, keeps_access=options.keeps_access, may_ask=not yes)
+    review_hold(restored, keeps_access=options.keeps_access, was_held=was_held, may_ask=not yes)
     loss = loss_of_agents(restored, result)
     if result.damage or result.missing or loss:
         point_to_good_copy(session, copy, recovery)

@@ -566,8 +566,11 @@ def _finish_fsck(
     finally:  # a finding that no repair can fix must not keep the owner from answering
         if repair:
             from akshi_mesh.commands.confirming import review_hold
+            from akshi_mesh.storage.hold import AccessKind, read_hold
 
-            review_hold(session, keeps_access=keeps_access)
+            hold = read_hold(session.home.hold_path)
+            is_restored = hold is not None and AccessKind.PEERS in hold.kinds  # no repair does that
+            review_hold(session, keeps_access=keeps_access, was_held=is_restored)
     if not (repair or recover):
         for aside in sorted(session.home.path.glob("node.db.damaged-*[0-9]")):
             output.note(

@@ -77,6 +77,7 @@ def take_snapshot(
         for path in (
             home.format_path,
             home.advisories_path,
+            home.hold_path,
             home.lost_path,
             home.encoders_path,
             home.skills_path,

@@ -144,6 +144,7 @@ class ClientService:
     ) -> None:
         database.create(TABLES)
         self.pushes = PushStore(database, push_key, has_task)
+        self.on_confirmed: Callable[[], None] = lambda: None
         self._database = database
         self._trust = trust
         self._audit = audit
@@ -434,6 +435,7 @@ class ClientService:
                 )
             self._clients[name] = replace(client, is_suspended=0)
             self._reindex()
+            self.on_confirmed()
         return f"confirmed: the token of {name} is not suspended"
 
     def _find(self, name: str) -> _Client:

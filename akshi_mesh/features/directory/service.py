@@ -266,7 +266,7 @@ def build(node: NodeContext) -> DirectoryService:
         node.database,
         node.agents,
         node.http,
-        is_stopped=is_stopped,
+        is_stopped=lambda agent: is_stopped(agent) or node.hold.delays(node.agents.get(agent)),
         note=note,
         cleaned=node.cleaned_for_others,
     )

@@ -160,7 +160,9 @@ def build(node: NodeContext) -> PoolService:
         may_ask=lambda peer, agent: peer == node.me or node.trust.covers(peer, "a2a", agent),
         answer=send,
         on_change=offers.room_changed,
-        lacks=node.agent_host.lacks_of,
+        lacks=lambda agent: (
+            node.hold.delays(node.agents.get(agent)) or node.agent_host.lacks_of(agent)
+        ),
         failures=node.agent_host.failures_of,
     )
     placer = _build_placer(node, offers, send)

@@ -23,6 +23,7 @@ from akshi_mesh.features.trust.peer_policy import PeerPolicy
 from akshi_mesh.features.trust.service import keep
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import settled_ms
+from akshi_mesh.storage.hold import AccessKind
 from akshi_mesh.storage.lifetimes import Lifetimes
 from akshi_mesh.transport.address import Address, AddressBook, PeerAddress
 from akshi_mesh.transport.links import Links
@@ -496,6 +497,14 @@ def _join_fleets(node: NodeContext, trust: TrustManager, effects: TrustEffects) 
         if own is not None and trust.members.is_revoked(node.me):
             yield f"this node was revoked from its fleet {Did(own.fleet)}"
 
+    async def readmit(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Start the tasks that members had here, once the owner has confirmed the members."""
+        task_status.started()
+        await node.hold.wait_for(AccessKind.MEMBERS)
+        effects.members_changed([key for key in effects.active() if trust.members.last_of(key)])
+
+    if node.hold.holds(AccessKind.MEMBERS):
+        node.runs.append(readmit)
     # First, so that a revoked member is disconnected before anything more is sent to it.
     trust.members.on_change.append(effects.members_changed)
     fleets = FleetLinks(

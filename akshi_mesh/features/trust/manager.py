@@ -166,7 +166,8 @@ class TrustManager(TrustFile):
         last = self.members.last_of(public_key) if self._store.fleets else None
         if last is None or last.fleet not in self._store.fleets:
             return False
-        return last.until_ms <= self.now_ms() and not self.members.is_revoked(public_key)
+        has_expired = last.until_ms <= self.now_ms() or self.members.is_held()
+        return has_expired and not self.members.is_revoked(public_key)
 
     def may_return(self, public_key: bytes) -> bool:
         """Return whether a node's trust has expired only by a clock that has not settled."""

@@ -65,9 +65,13 @@ class Pusher:
         )
         self._shares = defaultdict[str, LoopShare](LoopShare)  # one per client, across its webhooks
         self._followed: dict[tuple[str, str, str], trio.CancelScope] = {}
+        self.resume()
+
+    def resume(self) -> None:
+        """Start delivering to the stored webhooks of all clients that have a valid token."""
         for name, push in self.clients.pushes.all():
             caller = self.clients.named(name)
-            if caller is not None:
+            if caller is not None and (name, push.task_id, push.id) not in self._followed:
                 self._start(caller, push)
 
     def add(self, caller: Caller, push: Push) -> None:

@@ -33,7 +33,16 @@ def test_second_hold_only_widens_the_first(path):
     place_hold(path, [AccessKind.MONEY], "first")
     place_hold(path, [AccessKind.PEERS], "second")
     place_hold(path, [AccessKind.MONEY], "third")
-    assert read_hold(path) == AccessHold(frozenset({AccessKind.MONEY, AccessKind.PEERS}), "second")
+    place_hold(path, [AccessKind.MONEY], "third")
+    kinds = frozenset({AccessKind.MONEY, AccessKind.PEERS})
+    assert read_hold(path) == AccessHold(kinds, "first, and then second, and then third")
+
+
+def test_marker_stays_readable_after_many_holds_and_names_the_first(path):
+    for number in range(100):
+        place_hold(path, [AccessKind.MONEY], f"it was restored as it was on day {number}")
+    assert read_hold(path).kinds == {AccessKind.MONEY}
+    assert read_hold(path).why.startswith("it was restored as it was on day 0,")
 
 
 @pytest.mark.parametrize(

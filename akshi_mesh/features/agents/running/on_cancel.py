@@ -39,6 +39,7 @@ class CancelRequests:
     Attributes:
         view: returns a task that this node received.
         wait_changed: waits until any of the given tasks changes.
+        wait_confirmed: waits while the node's hold covers the given agent.
         note: writes an audit record of the cancel request.
     """
 
@@ -48,6 +49,7 @@ class CancelRequests:
     _: KW_ONLY
     view: Callable[[bytes], TaskView]
     wait_changed: Callable[[Iterable[bytes]], Awaitable[None]]
+    wait_confirmed: Callable[[AgentSpec | None], Awaitable[None]]
     is_stopped: Callable[[str], bool]
     note: Callable[[str, str], None]
 
@@ -87,6 +89,7 @@ class CancelRequests:
                 while not (view := self.view(task_id)).is_ended:
                     await self.wait_changed([task_id])
                 if _was_given_up(view):
+                    await self.wait_confirmed(self.agents.get(view.agent))
                     async with self._sending:
                         await self._send(view)
             with self.database.transaction():
@@ -155,6 +158,7 @@ def attach(node: NodeContext) -> None:
         node.http,
         view=lambda task_id: node.mesh.tasks.views.get(task_id, "received"),
         wait_changed=node.router.wait_changed,
+        wait_confirmed=node.hold.wait_for_agent,
         is_stopped=is_stopped,
         note=note,
     )

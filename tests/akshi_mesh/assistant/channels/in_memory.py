@@ -66,7 +66,9 @@ class RecordingNode:
         self.me = ALICE.public_key
         self.agents = {"clerk"}
         self.home = SimpleNamespace(channels_path=directory)
-        self.hold = SimpleNamespace(wait_for=lambda _kind: trio.lowlevel.checkpoint())
+        self.hold = SimpleNamespace(
+            holds=lambda _kind: False, wait_for=lambda _kind: trio.lowlevel.checkpoint()
+        )
         self.audit = SimpleNamespace(note=lambda *_, **__: None)
         self.flusher = SimpleNamespace(wait=trio.lowlevel.checkpoint)
         self.router = SimpleNamespace(wait_changed=lambda _ids: self._changed.wait())

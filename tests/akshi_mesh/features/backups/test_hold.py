@@ -1,16 +1,26 @@
 """A restored node lets nobody in, and uses no secret or money, until its owner confirms."""
 
+import json
+import select
 import shutil
+import socket
 import threading
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import httpx
 import pytest
 
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.features.directory import operations as directory_operations
 from akshi_mesh.features.node import operations as node_operations
-from akshi_mesh.storage.hold import CONFIRM
+from akshi_mesh.features.trust import operations as trust_operations
+from akshi_mesh.storage.hold import CONFIRM, AccessKind, place_hold, read_hold
 from identity.keys import SigningKey
+from sync.storage.database import Database
 from testnet.broker import mesh_broker, running_broker
+from tests.akshi_mesh.assistant.channels.fake_telegram import fake_telegram
+from tests.akshi_mesh.assistant.channels.world import start_pairing
 from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.brokers import needs_broker
 from tests.promises import world
@@ -256,3 +266,153 @@ def test_restore_asks_once_and_enter_keeps_the_hold(directory, monkeypatch, answ
             pass
     assert (node.home / "node.hold").exists() == ("bob" in node.must("trust", "list").out)
     assert (node.home / "node.hold").exists() == (not answer)
+
+
+def test_flag_does_not_answer_for_a_hold_that_was_already_there(directory, run):
+    node = world.node(directory, "laptop")
+    path = node.home / "node.hold"
+    assert run(node.home, "backup", str(directory / "backup")) == 0
+    restore(run, node)
+    node.must("fsck", "--repair", "--keep-access")
+    assert path.exists()
+
+    path.unlink()
+    place_hold(path, [AccessKind.SECRETS], "it was restored long ago")
+    (directory / "backup").unlink()
+    assert run(node.home, "backup", str(directory / "backup")) == 0
+    restore(run, node, "--keep-access")
+    assert read_hold(path).why.startswith("it was restored long ago, and then it was restored")
+
+
+def test_each_loss_of_the_database_needs_one_confirmation(directory):
+    node = world.node(directory, "laptop")
+    node.must("trust", "add", BOB, "--name", "bob")
+    for _ in range(2):
+        (node.home / "node.db").unlink()
+        assert "no longer on hold" in node.must("trust", "confirm").out
+        assert "is not on hold" in node.must("trust", "confirm").out
+
+
+def hold(node, *kinds):
+    """Put a stopped node on hold for only `kinds`, as a repair does."""
+    (node.home / "node.hold").unlink(missing_ok=True)
+    place_hold(node.home / "node.hold", kinds, "its database was repaired")
+
+
+# It could use the network, so a hold delays its tasks.
+ONLINE = world.agent("echo", "echo", capabilities=["http_fetch"], settings="labels = false")
+
+
+def test_suspended_token_gets_its_push_only_once_it_is_confirmed(directory, run, server):
+    config = f'[clients]\nport = 0\npush = ["private {server.url}"]\n{ONLINE}'
+    node = world.node(directory, "office", config)
+    hold(node, AccessKind.AGENTS)
+    with world.running(node):
+        (made,) = node.must("client", "add", "app", "--allow", "a2a:echo", "--json").objects
+        url = made["mcp_url"].removesuffix("mcp")
+        headers = {"Authorization": f"Bearer {made['token']}", "A2A-Version": "1.0"}
+        with httpx.Client(base_url=url, headers=headers, trust_env=False) as app:
+            message = {"messageId": "1", "role": "ROLE_USER", "parts": [{"text": "hello"}]}
+            push = {"taskPushNotificationConfig": {"url": f"{server.url}/push"}}
+            body = {"message": message, "configuration": push | {"returnImmediately": True}}
+            sent = app.post("a2a/self/echo/message:send", json=body, timeout=world.WAIT_S)
+            refused = app.post("api/trust.confirm", json={}, timeout=world.WAIT_S)
+        assert "no such operation: trust.confirm" in refused.text
+        assert hold_of(node)
+    assert run(node.home, "backup", str(directory / "backup")) == 0
+    restore(run, node)
+    server.seen.clear()
+    with world.running(node):
+        node.must("task", "cancel", sent.json()["task"]["id"])
+        node.must("client", "add", "other", "--allow", "a2a:*")  # it waits for the gateway
+        assert not server.seen
+        node.must("trust", "confirm")
+        wait_until(lambda: any("CANCELED" in body for *_, body in server.seen), "the push")
+
+
+def test_node_asks_no_server_of_an_agent_until_the_hold_ends(directory, server):
+    config = f'[[agents]]\nname = "far"\nurl = "{server.url}"\n'
+    node = world.node(directory, "office", f'{config}endpoints.allowed = ["private {server.url}"]')
+    hold(node, AccessKind.AGENTS)
+    with world.running(node):
+        task_id = send(node, "self/far", "hello")
+    with closing(Database.open(str(node.home / "node.db"), schemas=())) as database:
+        request = json.dumps({"url": f"{server.url}/cancel", "method": "POST"})
+        with database.transaction():  # as if the task had begun before the hold
+            sql = "INSERT INTO task_cancel_requests VALUES (?, ?)"
+            database.execute(sql, (bytes.fromhex(task_id), request))
+    with world.running(node):
+        node.must("task", "cancel", task_id)
+        wait_for(node, task_id, final=True)
+        node.process.client.call(directory_operations.agents, "self")
+        assert not server.seen
+        node.must("trust", "confirm")
+        wait_until(lambda: "/cancel" in {path for path, *_ in server.seen}, "the cancellation")
+
+
+def test_pairing_a_chat_is_refused_while_its_token_is_on_hold(directory):
+    node = world.node(directory, "office", ECHO)
+    hold(node, AccessKind.SECRETS)
+    with world.running(node), fake_telegram() as api:
+        with pytest.raises(BadRequest) as refusal:
+            start_pairing(node, api, agent="echo")
+        assert refusal.value.hint == CONFIRM
+        node.must("trust", "confirm")
+        assert start_pairing(node, api, agent="echo").link
+
+
+def test_pool_places_no_task_on_an_agent_that_is_on_hold(directory):
+    node = world.node(directory, "office", ONLINE)
+    node.must("trust", "add", "self", "--tag", "desks")
+    hold(node, AccessKind.AGENTS)
+    with world.running(node):
+        node.wait_agents_ready()
+        task_id = send(node, "@desks/echo", "hello")
+        wait_until(lambda: "lacking" in str(node.type("why", task_id)), "the member's refusal")
+        node.must("trust", "confirm")
+        wait_for(node, task_id, state=COMPLETED)
+
+
+@pytest.fixture
+def fleet(directory):
+    """A running registrar and its member, which may send it tasks."""
+    hq, member = world.node(directory, "hq", ONLINE), world.node(directory, "member")
+    with world.running(hq, member):
+        hq.must("fleet", "init", "--no-broker")
+        assert member.join(hq.must("fleet", "invite").out, "--name", "member").code == 0
+        (status,) = hq.must("fleet", "status", "--json").objects
+        hq.must("trust", "add", status["fleet"], "--tag", "*", "--allow", "a2a:echo")
+        member.trust(hq)
+        yield hq, member
+
+
+def test_task_of_a_member_outlasts_the_hold_of_members(fleet):
+    hq, member = fleet
+    address = hq.address
+    hq.process.stop()
+    hold(hq, AccessKind.AGENTS)  # this only keeps the task from starting
+    hq.start(listen=address)
+    task_id = send(member, f"{hq.did}/echo", "hello")
+    wait_until(lambda: task_id in task_ids(hq), "the task's arrival")
+    member.process.stop()
+    hq.process.stop()
+    hold(hq, AccessKind.MEMBERS)
+    hq.start(listen=address)
+    assert hq.ask("self/echo", "local")["text"] == "local"
+    assert not task(hq, task_id)["final"]
+    hq.must("trust", "confirm")
+    wait_for(hq, task_id, state=COMPLETED)
+
+
+def test_held_member_neither_renews_nor_looks_up_a_name(fleet):
+    hq, member = fleet
+    port = int(hq.address.rpartition(":")[2])
+    member.process.stop()
+    hq.process.stop()
+    hold(member, AccessKind.PEERS)
+    with socket.create_server(("127.0.0.1", port)) as registrar:
+        member.start()
+        assert CONFIRM in member.type("task", "send", "nobody/echo", "hello").err
+        assert not select.select([registrar], [], [], 0)[0]
+        member.process.client.call(trust_operations.confirm)
+        assert select.select([registrar], [], [], world.WAIT_S)[0]
