@@ -125,6 +125,9 @@ def test_a_conversation_is_repeated_renamed_found_and_deleted(page, node):
     assert list(find_problems(page)) == []
     page.get_by_role("link", name="<Süßes> & more").click()
     page.get_by_role("link", name="Rename or delete").click()
+    # A live update between the deletion and the redirect would log a 404, so turn them off.
+    wait_idle(page)
+    page.evaluate('document.body.dataset.answer = ""')
     press(page, "Delete the conversation")
     expect(page.locator("#flash")).to_contain_text("Deleted the conversation")
     expect(page.get_by_role("link", name="Süßes")).to_have_count(0)
