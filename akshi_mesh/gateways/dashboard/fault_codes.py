@@ -28,12 +28,13 @@ _DENIED: Final = re.compile(r'(?<![^\s"])(?:approval-denied: (?:approval_denied)
 # The two forms of `MissingRight`, which name a capability or a section of the configuration.
 _NO_CAPABILITY: Final = re.compile(r"\bagent (\S{1,64}) has no capability (\w{1,32})\b")
 _NOT_LISTED: Final = re.compile(r" is not in \[agents\.\w{1,32}\] (allowed|writable) of agent ")
+_TITLES: Final[dict[str, str]] = {name: item.title for name, item in DECLARATIONS.items()}
 _LISTS: Final = {"allowed": " is not allowed for ", "writable": " is not writable for "}
 
 
 def _no_permission(found: re.Match[str]) -> str:
-    declared = DECLARATIONS.get(found[2])
-    return f"{found[1]} lacks the permission “{declared.title}”" if declared else found[0]
+    title = _TITLES.get(found[2])
+    return f"{found[1]} lacks the permission “{title}”" if title else found[0]
 
 
 def without_codes(why: str) -> str:
