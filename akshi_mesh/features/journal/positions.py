@@ -89,9 +89,9 @@ class TreePositions:
         for journal in self.mesh.journals.store.journals():
             if trees.is_tree(journal):
                 yield from self._refusals(journal)
-                yield from self._hidden(journal)
                 if count := trees.view.malformed(journal):
                     yield f"journal {journal!r} has {plural(count, 'malformed ruling')}, ignored"
+            yield from self._hidden(journal)  # the copies outlast the journal's last link
 
     def _refusals(self, journal: str) -> Iterator[str]:
         trees = self.mesh.journals.trees

@@ -8,6 +8,7 @@ from akshi_mesh.features.invite import journal_rights
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.records import operations as records
+from akshi_mesh.features.trust import operations as trust
 from sync.journal.tree import hiding
 from tests.akshi_mesh.features.files.linked_nodes import WAIT_S, nodes, until
 from tests.akshi_mesh.features.journal.sites import join, links, shows
@@ -46,6 +47,18 @@ async def test_owner_is_notified_and_decides_on_what_exceeds_the_limit(tmp_path,
         view = north.node.mesh.journals.trees.view
         assert [len(view.hidden("stock", record)) for record in "abc"] == [1, 1, 0]
         assert gaps(north, hq, "hidden") == []
+
+
+async def test_hidden_copies_stay_in_status_after_the_last_link_has_ended(tmp_path):
+    async with nodes(tmp_path, hq="", north="") as (hq, north):
+        await join(north, hq)
+        await north.node.call(records.update, "stock", "a", {"name": "Ann"})
+        await shows(hq, 1)
+        await hq.node.call(records.erase, "stock", "a")
+        await until(lambda: north.node.mesh.journals.trees.view.hidden("stock", "a"))
+        await north.node.call(trust.remove, "hq")
+        warnings = north.node.journal.positions.warnings
+        await until(lambda: "journal erase stock --hidden" in "".join(warnings()))
 
 
 async def test_consent_can_be_declined_later_and_a_repeated_join_never_gives_it(tmp_path):
