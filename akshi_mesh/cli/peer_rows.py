@@ -126,12 +126,13 @@ def remedy_of(peer: PeerInfo) -> str:
     return peer.get("remedy") or peer["hint"]
 
 
-def print_remedies(peers: Iterable[PeerInfo]) -> None:
-    """Print each remedy once, with the peers that it applies to."""
+def print_remedies(peers: Iterable[PeerInfo], *, running: str = "") -> None:
+    """Print each remedy once with its peers, unless it is only the command that is `running`."""
     names: dict[str, list[str]] = {}
     for peer in peers:
         for remedy in filter(None, (remedy_of(peer), *gap_hints(peer))):
             names.setdefault(remedy, []).append(peer["name"] or peer["did"])
+    names.pop(running, None)
     for remedy, affected in names.items():
         output.print_lines(f"to fix {', '.join(affected)}: {diagnostics.with_home_options(remedy)}")
 

@@ -32,6 +32,7 @@ def test_district_suspends_a_stolen_laptop_and_its_owner_decides():
             assert "cannot see beyond its direct peers" in report.err
             wait_until(lambda: "suspended" in north.must("trust", "list").out, "the suspension")
             assert "suspended" in north.must("peers").out
+            assert "to fix n1" not in north.must("status").out  # that would only name `status`
             (command,) = re.findall(r"akshi-node (trust remove [^;]*)", north.type("status").err)
 
             north.process.stop()

@@ -114,7 +114,7 @@ def status(
     output.print_table(_status_rows(now))
     for peer in now["peers"]:
         output.print_table([peer_row(peer)], indent="peer     ")
-    print_remedies(now["peers"])
+    print_remedies(now["peers"], running="akshi-node status")
     for agent in now["agents"]:
         state = f"{agent['state']}: {agent['why']}" if agent["why"] else agent["state"]
         waiting = output.task_counts(
