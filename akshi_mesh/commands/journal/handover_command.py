@@ -58,12 +58,17 @@ def hand_over(
     if state["missing"]:
         why = f"the handover is not complete: {'; '.join(state['missing'])}"
         raise Unreachable(why, hint=f"keep this node running, and repeat: {same_command()}")
-    result = {"journals": journals, "peer": peer, "file": str(path), "offline": state["offline"]}
+    result = {"journals": journals, "peer": peer, "file": str(path)}
+    nodes = {"offline": state["offline"], "followers": state["followers"]}
     text = f"{peer} has every entry and file that this node has of {', '.join(journals)}"
-    session.answer(result, text=text)
+    session.answer(result | nodes, text=text)
     if state["offline"]:
         output.note(f"offline, and may have unsent entries: {', '.join(state['offline'])}")
         output.hint(f"once they have connected, repeat: {same_command()}")
+    if followers := state["followers"]:
+        output.note(f"these nodes stop syncing when this one closes: {', '.join(followers)}")
+        move = f"akshi-node trust move {shlex.quote(followers[0])} --to {shlex.quote(peer)}"
+        output.hint(f"move each one that stays in use: {move}")
 
 
 def _save_undone(session: Session, journals: list[str], path: Path) -> int:

@@ -105,7 +105,19 @@ class JournalHandover:
             ):
                 await trio.sleep(CHECK_S)
         offline = sorted(map(self._name, writers.difference(self._engine.sharing.links)))
-        return HandoverState(is_taken=not untaken, missing=missing, offline=offline)
+        followers = sorted(map(self._name, self._followers(journals) - {peer}))
+        return HandoverState(
+            is_taken=not untaken, missing=missing, offline=offline, followers=followers
+        )
+
+    def _followers(self, journals: Sequence[str]) -> set[bytes]:
+        trees = self._engine.trees
+        return {
+            node
+            for journal in journals
+            for node in trees.links(journal).downstreams - trees.state(journal).departed
+            if not trees.is_removed(journal, node)
+        }
 
     def _is_taken(self, journal: str, peer: bytes) -> bool:
         link = self._engine.sharing.links.get(peer)

@@ -17,11 +17,13 @@ class HandoverState(TypedDict):
         is_taken: whether the peer has taken over all the journals.
         missing: why the peer may not yet have every entry, ruling and file that this node has.
         offline: the other writers that are not connected, and so may have unsent entries.
+        followers: the nodes that still have this one as their upstream in any of the journals.
     """
 
     is_taken: bool
     missing: list[str]
     offline: list[str]
+    followers: list[str]
 
 
 operations = Operations("journal")
