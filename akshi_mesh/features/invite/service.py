@@ -227,12 +227,12 @@ class InviteService:
     def _why_not_move(self, peer: bytes, stored: _Stored) -> str | None:
         if peer != stored.moved:
             return "its invitation moves another node"
-        if stored.peer is None:  # the tree may have changed since the invitation was made
-            granted = set(map(Right.parse, stored.rights.split()))
-            try:
-                self.providers.journal.moves.check_arrival(peer, write_access(granted))
-            except ControlError as refusal:
-                return str(refusal)
+        # The tree may have changed since the invitation was made, or since it was first used.
+        granted = set(map(Right.parse, stored.rights.split()))
+        try:
+            self.providers.journal.moves.check_arrival(peer, write_access(granted))
+        except ControlError as refusal:
+            return str(refusal)
         return None
 
     def take(self, peer: bytes, invitation: bytes) -> None:
@@ -363,7 +363,14 @@ class InviteService:
             raise BadRequest("--move contradicts --equal and --own-device", hint="pass only one")
         moves = self.providers.journal.moves
         node = moves.find(who)
-        return MOVES + node.hex(), tuple(moves.check_arrival(node, write_access(granted)))
+        journals = moves.check_arrival(node, write_access(granted))
+        if not journals:
+            raise BadRequest(
+                f"could not move {who[:80]}: the invitation names no journal in which it follows "
+                "another node",
+                hint="add --allow journal:NAME or --read-only NAME",
+            )
+        return MOVES + node.hex(), tuple(journals)
 
     def _describe(self, invitation: Invitation, key: bytes, until_ms: int) -> NewInvitation:
         brokers = invitation.brokers

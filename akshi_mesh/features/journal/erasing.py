@@ -177,14 +177,14 @@ class JournalEraser:
                 place = EntryPlace.parse(target.place)
                 log = self._engine.erasures.locate(journal, place)
                 node = self._engine.store.authors.node_of(log.name.author)
-                if trees.precedes_move(journal, node, place):
-                    raise Denied(
-                        f"nothing was erased: the author wrote {target.place} before it moved here",
-                        hint=f"ask {above} to erase it",
-                    )
                 if not trees.is_below(journal, node):
                     raise Denied(
                         f"nothing was erased: the author of {target.place} is not below this node",
+                        hint=f"ask {above} to erase it",
+                    )
+                if trees.precedes_move(journal, place):
+                    raise Denied(
+                        f"nothing was erased: the author wrote {target.place} before it moved here",
                         hint=f"ask {above} to erase it",
                     )
 

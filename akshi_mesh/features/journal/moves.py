@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, assert_never
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied
+from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.journal.operations import AllowedMove
 from akshi_mesh.features.journal.tree_names import find_in_trees, name_in_trees
 from akshi_mesh.presentation.human import plural
@@ -83,12 +83,6 @@ class NodeMover:
     def check_arrival(self, node: bytes, may_write: Mapping[str, bool]) -> list[str]:
         me = self._mesh.me
         moving = self._led_by_others(node, may_write)
-        if not moving:
-            raise BadRequest(
-                f"could not move {self._name_of(node)}: the invitation names no journal in which "
-                "it follows another node",
-                hint="add --allow journal:NAME or --read-only NAME",
-            )
         with self._explained(node, me):
             for journal in moving:
                 self._trees.move_planner(journal).check_arrival(node, may_write=may_write[journal])
@@ -155,7 +149,9 @@ class NodeMover:
             case MoveObstacle.ALREADY_THERE:
                 return "the new inviter must be another node than it and its present one", ""
             case MoveObstacle.HAS_BRANCH:
-                return "it has invited other nodes", "move those first"
+                first = f"akshi-node trust move {shlex.quote(name)} --to NODE"
+                hint = f"first remove that node with --undo-after, or move it: {first}"
+                return f"it has invited {name}, and a whole branch cannot move", hint
             case MoveObstacle.TOO_DEEP:
                 return f"a tree has at most {LEVELS_MAX} levels", ""
             case MoveObstacle.TOO_OLD:

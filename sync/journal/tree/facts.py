@@ -1,6 +1,5 @@
 """Look up in the database what `rules.py` needs to know."""
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final
@@ -10,7 +9,7 @@ from sync.journal.entry import ERASURES, Entry, EntryPlace
 from sync.journal.messages import Policy
 from sync.journal.store import JournalStore
 from sync.journal.tables.rows import Log
-from sync.journal.tree.moves import ADOPTED_MOVES, NodeMove
+from sync.journal.tree.moves import ADOPTED_MOVES, greatest_sizes
 from sync.journal.tree.nodes import LEVELS_MAX, OF_NODE, TreeNodes
 from sync.journal.tree.policy import TreeState
 from sync.journal.tree.rules import PeerWord, Sides, Target
@@ -50,17 +49,16 @@ class StoredFacts:
         return peer in self.nodes.branches(node, self._links)
 
     def has_brought(self, peer: bytes, subject: EntryPlace | NodeCut) -> bool:
-        for move in self._moves_of(subject):
-            # A removal may have been on its way during the move, and must still count.
-            if self._leads_to(peer, move.old) and (
-                isinstance(subject, NodeCut) or subject.seq < move.sizes.get(subject.log, 0)
-            ):
-                return True
         if isinstance(subject, EntryPlace):
+            if (old := self._inviter_before_move(subject)) and self._leads_to(peer, old):
+                return True
             if not self.nodes.has_moved(peer, subject.log, subject.seq, subject.seq + 1):
                 return False
             log = self.store.log(subject.log)
             return log is not None and self._is_distant(self.store.authors.node_of(log.name.author))
+        # The old inviter may learn of a theft only after the move, or have been offline during it.
+        if self.has_left(subject.node, peer):
+            return True
         if not self._is_distant(subject.node):
             return False
         logs = self.logs_of(subject.node)
@@ -71,32 +69,45 @@ class StoredFacts:
             for log, size in kept
         )
 
-    def _moves_of(self, subject: EntryPlace | NodeCut) -> Iterable[NodeMove]:
-        done = self.state.moves.done
-        if isinstance(subject, NodeCut):
-            return done.get(subject.node, ())
-        log = self.store.log(subject.log) if done else None
-        return done.get(self.store.authors.node_of(log.name.author), ()) if log else ()
-
     def _leads_to(self, above: bytes, node: bytes) -> bool:
         return above == node or above in self.nodes.inviters(node)
 
+    def _inviter_before_move(self, place: EntryPlace) -> bytes | None:
+        """Return the inviter under which an entry was written, if its node has since left that."""
+        done = self.state.moves.done
+        log = self.store.log(place.log) if done else None
+        moves = done.get(self.store.authors.node_of(log.name.author), ()) if log else ()
+        return next((move.old for move in moves if place.seq < move.sizes.get(place.log, 0)), None)
+
+    def has_left(self, node: bytes, above: bytes) -> bool:
+        """Return whether `node` has moved away from `above`, or from an inviter below that."""
+        return any(self._leads_to(above, old) for old in self.state.moves.left_by(node))
+
     def sizes_before_move(self, node: bytes, above: bytes) -> dict[bytes, int]:
-        """Return how much of each log `node` had written when it moved in below `above`."""
+        """Return how much of each log `node` had written when it first came below `above`.
+
+        Later moves change nothing. An inviter can consent to those itself, with any sizes, and must
+        not gain a say over earlier entries that way.
+        """
         moves = self.state.moves.done.get(node, ())
-        arrivals = (move for move in moves if not self._leads_to(above, move.old))
-        return dict(sorted(item for move in arrivals for item in move.sizes.items()))
+        earlier = takewhile(lambda move: not self._leads_to(above, move.old), moves)
+        return greatest_sizes(move.sizes for move in earlier)
+
+    def was_written_elsewhere(self, place: EntryPlace, above: bytes) -> bool:
+        """Return whether an entry's node wrote it under a former inviter outside that branch."""
+        old = self._inviter_before_move(place)
+        return old is not None and not self._leads_to(above, old)
 
     def precedes_move(self, word: PeerWord, subject: EntryPlace | NodeCut) -> bool:
         if isinstance(subject, EntryPlace):
-            log = self.store.log(subject.log) if self.state.moves.done else None
-            node = self.store.authors.node_of(log.name.author) if log else b""
-            return subject.seq < self.sizes_before_move(node, word.peer).get(subject.log, 0)
+            return self.was_written_elsewhere(subject, word.peer)
         earlier = self.sizes_before_move(subject.node, word.peer)
         # The parts of a cut count only together, and all have arrived with the last.
         if not earlier or subject.part < subject.parts:
             return False
         kept = self._listed(EntryPlace(word.place.log, word.place.seq + 1 - subject.part), subject)
+        # An answer speaks for the requester, which may be above both inviters. It can then go back
+        # as far as the request does, which was checked when it was adopted.
         if subject.cause and (request := self._adopted_request(subject.cause, subject.node)):
             asked = self._listed(subject.cause, request)
             earlier = {log: min(size, asked.get(log, 0)) for log, size in earlier.items()}

@@ -1,5 +1,6 @@
-"""Check a move for an owner, before anything is signed or changed. Spec: docs/spec/trees.md §7."""
+"""Check a move before anything changes, and build its records. Spec: docs/spec/trees.md §7."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import batched, pairwise
@@ -7,7 +8,7 @@ from itertools import batched, pairwise
 from sync.errors import JournalError
 from sync.journal.tree.facts import StoredFacts
 from sync.journal.tree.nodes import LEVELS_MAX
-from sync.journal.tree.rulings import LOGS_MAX, MoveConsent, NameTerms
+from sync.journal.tree.rulings import LOGS_MAX, MoveConsent, MoveDone, NameTerms
 
 
 class MoveObstacle(Enum):
@@ -16,7 +17,7 @@ class MoveObstacle(Enum):
     REMOVED = auto()
     NOT_ENTITLED = auto()  # only its inviter, or a node above both inviters, may consent
     ALREADY_THERE = auto()
-    HAS_BRANCH = auto()  # it has invited nodes, whose old entries no consent would protect
+    HAS_BRANCH = auto()  # the node that moves has invited it, and no consent lists its logs
     TOO_DEEP = auto()
     TOO_OLD = auto()  # it has not said that it knows moves
     NO_CONSENT = auto()
@@ -46,7 +47,8 @@ class MovePlanner:
     def may_write(self, node: bytes) -> bool:
         """Return whether the inviter of `node` has last said that it accepts its entries."""
         nodes = self.facts.nodes
-        return nodes.terms(nodes.inviters(node)[0], node) is NameTerms.WRITER
+        terms = nodes.terms(nodes.inviters(node)[0], node, self.facts.state.standing)
+        return terms is NameTerms.WRITER
 
     def consent(self, node: bytes, new: bytes) -> list[MoveConsent]:
         """Return the records with which this node lets `node` move to `new`."""
@@ -56,9 +58,21 @@ class MovePlanner:
             raise self._refusal(MoveObstacle.NOT_ENTITLED, node)
         self._check_paths(node, new)
         number = facts.state.moves.next_number(node)
-        sizes = [(log.id, log.size) for log in facts.logs_of(node) if log.size]
-        parts = list(batched(sizes, LOGS_MAX, strict=False)) or [()]
-        return [MoveConsent(node, number, old, new, dict(part)) for part in parts]
+        sizes = {log.id: log.size for log in facts.logs_of(node)}
+        return [MoveConsent(node, number, old, new, part) for part in _in_parts(sizes)]
+
+    def completion(self, node: bytes, name: str) -> list[MoveDone]:
+        """Return the records that complete a move of `node`, which now follows this node."""
+        facts = self.facts
+        moves = facts.state.moves
+        # A stolen top can consent to anything, such as a move to where the node has always been.
+        if facts.nodes.row(node).inviter == facts.me or not moves.is_allowed(node, facts.me):
+            return []
+        sizes = {
+            log.id: facts.nodes.size_from_others(node, log.id, log.size)
+            for log in facts.logs_of(node)
+        }
+        return [MoveDone(node, moves.next_number(node), name, part) for part in _in_parts(sizes)]
 
     def check_arrival(self, node: bytes, *, may_write: bool) -> None:
         """Check that `node` may move to this node."""
@@ -83,10 +97,12 @@ class MovePlanner:
                 raise self._refusal(MoveObstacle.REMOVED, key)
         if new in old_path[:2]:
             raise self._refusal(MoveObstacle.ALREADY_THERE, node)
-        if not set(nodes.invitees(node)).issubset(removed):
-            raise self._refusal(MoveObstacle.HAS_BRANCH, node)
+        if invitees := set(nodes.invitees(node)).difference(removed):
+            raise self._refusal(MoveObstacle.HAS_BRANCH, min(invitees))
         if len(new_path) > LEVELS_MAX:
             raise self._refusal(MoveObstacle.TOO_DEEP, new)
+        # Release 0.12 would not adopt the move, or pass its word on. Distant nodes share no
+        # handshake, so the terms in the names on both ends of each link show who knows moves.
         for path in paths:
             for link in pairwise(path):
                 for signer, named in (link, link[::-1]):
@@ -95,3 +111,9 @@ class MovePlanner:
 
     def _refusal(self, obstacle: MoveObstacle, node: bytes) -> MoveRefused:
         return MoveRefused(self.facts.journal, obstacle, node)
+
+
+def _in_parts(sizes: Mapping[bytes, int]) -> list[dict[bytes, int]]:
+    """Split the logs that are not empty into at least one list, each of which fits in a record."""
+    listed = [(log, size) for log, size in sizes.items() if size]
+    return list(map(dict, batched(listed, LOGS_MAX, strict=False))) or [{}]

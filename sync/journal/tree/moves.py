@@ -3,10 +3,15 @@
 A move has three signers, whose records can arrive in any order: the node that consents, the new
 inviter, and the moved node itself. A cut of either of the first two undoes it. So the moves are
 derived from the stored rulings, as the cuts in force are, and `tree_nodes` follows them.
+
+Each move also divides the node's logs between its two inviters. The consent lists how long the logs
+were, so that a dishonest new inviter cannot claim the past. But the node may work at its old site
+for days after that, so the new inviter lists what it too got from others. The greater size counts.
+Both lists are signed, because nodes that each went by their own arrivals would disagree.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -20,15 +25,17 @@ ADOPTED_MOVES: Final = (
     "tree_rulings INDEXED BY tree_moves WHERE journal = ? AND kind = 'move' AND adopted NOT NULL"
 )
 
+type _MoveKey = tuple[bytes, int, bytes]  # the node, the number of its move, and its new inviter
+
 
 @dataclass(frozen=True, slots=True)
 class NodeMove:
-    """A move of one node. The new branch has no say over the first `sizes` entries of its logs."""
+    """A move of one node. The first `sizes` entries of its logs precede the move."""
 
     number: int
     old: bytes
     new: bytes
-    sizes: Mapping[bytes, int]
+    sizes: Mapping[bytes, int] = field(default_factory=dict)
     name: str = ""
 
 
@@ -64,7 +71,7 @@ class TreeMoves:
         ]
 
     def departed(self, me: bytes) -> frozenset[bytes]:
-        """Return those of them that have no consent to come back."""
+        """Return the nodes that have moved away from `me`, and have no consent to come back."""
         return frozenset(node for node in self.moved_away(me) if not self.is_allowed(node, me))
 
     def left_by(self, node: bytes) -> Collection[bytes]:
@@ -81,27 +88,44 @@ class TreeMoves:
 def load_moves(
     database: SqlConnection, journal: str, nodes: TreeNodes, standing: CutsInForce
 ) -> TreeMoves:
-    # A consent that lists many logs has several records. Each list is in the order of signing.
-    consents: dict[tuple[bytes, int, bytes], list[tuple[MoveConsent, bool]]] = defaultdict(list)
-    completions: dict[tuple[bytes, int, bytes], tuple[str, bool]] = {}
+    # A list of many logs takes several records, and two nodes may each consent to the same move.
+    consents: dict[_MoveKey, list[MoveConsent]] = defaultdict(list)
+    completions: dict[_MoveKey, list[MoveDone]] = defaultdict(list)
+    signed_consents: dict[_MoveKey, MoveConsent] = {}  # these two include what a cut covers
+    signed_completions: set[_MoveKey] = set()
     sql = f"SELECT log, seq, signer, text FROM {ADOPTED_MOVES} ORDER BY time, log, seq"  # noqa: S608
     for log_id, seq, signer, text in database.rows(sql, (journal,)):
         ruling = parse_ruling("", text)
         counts = standing.counts(signer, EntryPlace(log_id, seq))
         if isinstance(ruling, MoveConsent):
-            consents[ruling.node, ruling.number, ruling.new].append((ruling, counts))
+            key = (ruling.node, ruling.number, ruling.new)
+            signed_consents.setdefault(key, ruling)
+            if counts:
+                consents[key].append(ruling)
         elif isinstance(ruling, MoveDone):
-            completions.setdefault((ruling.node, ruling.number, signer), (ruling.name, counts))
+            key = (ruling.node, ruling.number, signer)
+            signed_completions.add(key)
+            if counts:
+                completions[key].append(ruling)
     done: dict[bytes, list[NodeMove]] = {}
     undone: dict[bytes, list[NodeMove]] = {}
     allowed: dict[bytes, list[NodeMove]] = {}
-    for (node, number, new), records in sorted(consents.items()):
-        counting = [consent for consent, counts in records if counts]
-        sizes = dict(sorted(item for consent in counting for item in consent.sizes.items()))
-        name, counts = completions.get((node, number, new), ("", False))
-        move = NodeMove(number, (counting or records[0])[0].old, new, sizes, name)
-        if name and nodes.has_named_upstream(node, new):
-            (done if counting and counts else undone).setdefault(node, []).append(move)
-        elif counting:
-            allowed.setdefault(node, []).append(move)
+    for key in sorted(signed_consents):
+        node, number, new = key
+        old = next(iter(consents[key]), signed_consents[key]).old
+        has_followed = key in signed_completions and nodes.has_named_upstream(node, new)
+        if has_followed and consents[key] and completions[key]:
+            records: list[MoveConsent | MoveDone] = [*consents[key], *completions[key]]
+            sizes = greatest_sizes(record.sizes for record in records)
+            move = NodeMove(number, old, new, sizes, completions[key][0].name)
+            done.setdefault(node, []).append(move)
+        elif has_followed:
+            undone.setdefault(node, []).append(NodeMove(number, old, new))
+        elif consents[key]:
+            allowed.setdefault(node, []).append(NodeMove(number, old, new))
     return TreeMoves(done, undone, allowed)
+
+
+def greatest_sizes(lists: Iterable[Mapping[bytes, int]]) -> dict[bytes, int]:
+    """Return the greatest size that any of `lists` has for each log."""
+    return dict(sorted(item for sizes in lists for item in sizes.items()))

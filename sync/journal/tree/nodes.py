@@ -1,14 +1,15 @@
 """Remember which link each node is behind, and who has named it. Spec: trees.md §3."""
 
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from sync.journal.entry import KEY_BYTES, Entry, EntryPlace
+from sync.journal.tree.cuts import CutsInForce
 from sync.journal.tree.links import Role, TreeLinks
 from sync.journal.tree.rulings import NameTerms, Naming
 from sync.sql import SqlConnection
 
 LEVELS_MAX: Final = 8  # of a path such as north/n1
+NAMES_READ_MAX: Final = 256  # of one node, because a thief can repeat a name without end
 OF_NODE: Final = (  # the logs of the node ?2 and its agents in the journal ?1
     "l.journal = (SELECT id FROM journal_names WHERE name = ?1) AND l.author IN"
     " (SELECT ?2 UNION ALL SELECT author FROM journal_attestations WHERE node = ?2)"
@@ -61,17 +62,34 @@ class TreeNodes:
         sql = "SELECT node FROM tree_nodes WHERE journal = ? AND inviter = ?"
         return [invitee for (invitee,) in self._db.rows(sql, (self._journal, node))]
 
-    def terms(self, signer: bytes, node: bytes) -> NameTerms | None:
-        """Return the terms of the latest name that `signer` has signed for `node`, if any."""
-        data = self._db.value(
-            "SELECT data FROM tree_rulings r INDEXED BY tree_namings CROSS JOIN journal_logs l"  # noqa: S608
-            " ON key = r.log CROSS JOIN journal_entries e ON e.log = l.id AND e.seq = r.seq"
-            f" WHERE {_NAMINGS} ORDER BY r.time DESC LIMIT 1",
-            (self._journal, signer, f"name {node.hex()} "),
+    def terms(
+        self, signer: bytes, node: bytes, standing: CutsInForce | None = None
+    ) -> NameTerms | None:
+        """Return the terms of the latest name of `node` by `signer` that `standing` lets count."""
+        names = self._db.rows(
+            f"SELECT log, seq FROM tree_rulings r INDEXED BY tree_namings WHERE {_NAMINGS}"  # noqa: S608
+            " ORDER BY time DESC LIMIT ?4",
+            (self._journal, signer, f"name {node.hex()} ", NAMES_READ_MAX if standing else 1),
         )
-        with suppress(ValueError):
-            return NameTerms(Entry.field_of(data, "originator")) if data else None
+        for place in map(EntryPlace._make, names):
+            if standing is None or standing.counts(signer, place):
+                data = self._db.value(
+                    "SELECT data FROM journal_logs l CROSS JOIN journal_entries e"
+                    " ON e.log = l.id WHERE key = ? AND seq = ?",
+                    place,
+                )
+                text = Entry.field_of(data, "originator") if data else ""
+                return NameTerms(text) if text in NameTerms else None
         return None
+
+    def latest_upstream(self, node: bytes) -> bytes | None:
+        """Return the upstream that `node` has named last. That need not be its inviter."""
+        text = self._db.value(
+            f"SELECT text FROM tree_rulings r INDEXED BY tree_namings WHERE {_NAMINGS}"  # noqa: S608
+            " AND text GLOB 'name * * above' ORDER BY time DESC LIMIT 1",
+            (self._journal, node, "name "),
+        )
+        return bytes.fromhex(text.split()[1]) if text else None
 
     def has_named_upstream(self, node: bytes, upstream: bytes) -> bool:
         sql = f"SELECT 1 FROM tree_rulings r INDEXED BY tree_namings WHERE {_NAMINGS}"  # noqa: S608
@@ -252,7 +270,7 @@ class TreeNodes:
         self._set(node, "upstream = coalesce(upstream, ?)", upstream)
 
     def note_moved(self, peer: bytes, log_id: bytes, start: int, end: int) -> None:
-        """Record that `peer` has delivered a range of a log whose node has lost its inviter."""
+        """Record that `peer` has delivered a range of a log of an orphan or a moving node."""
         self._db.execute(
             "INSERT INTO tree_moved VALUES (?, ?, ?3, ?4) ON CONFLICT DO UPDATE"
             " SET start = iif(stop = ?3, start, ?3), stop = ?4",
@@ -262,6 +280,12 @@ class TreeNodes:
     def has_moved(self, peer: bytes, log_id: bytes, start: int, end: int) -> bool:
         sql = "SELECT 1 FROM tree_moved WHERE log = ? AND peer = ? AND start <= ? AND stop >= ?"
         return bool(self._db.value(sql, (log_id, peer, start, end)))
+
+    def size_from_others(self, peer: bytes, log_id: bytes, size: int) -> int:
+        """Return the `size` of a log, less its last entries if `note_moved` has `peer` for them."""
+        sql = "SELECT start FROM tree_moved WHERE log = ? AND peer = ? AND stop >= ?"
+        start: int | None = self._db.value(sql, (log_id, peer, size))
+        return size if start is None else start
 
     def note_neighbor(self, node: bytes) -> None:
         self._note_first(node, node, 0)

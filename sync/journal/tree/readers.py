@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from sync.journal.tree.nodes import TreeNodes
+from sync.journal.tree.nodes import LEVELS_MAX, TreeNodes
 from sync.journal.tree.rulings import NameTerms
 
 
@@ -18,16 +18,19 @@ def read_only_links(nodes: TreeNodes, me: bytes) -> list[ReadOnlyLink]:
     links = []
     node = me
     is_explained = False
-    for inviter in nodes.inviters(me):
-        if nodes.terms(node, inviter) is NameTerms.FORMER_UPSTREAM:
+    for _ in range(LEVELS_MAX):
+        upstream = nodes.latest_upstream(node)
+        if upstream is None:
+            break
+        if nodes.terms(node, upstream) is NameTerms.FORMER_UPSTREAM:
             links.append(ReadOnlyLink(None, node))
             break
-        terms = nodes.terms(inviter, node)
+        terms = nodes.terms(upstream, node)
         # Release 0.12 signs no terms, so only the link below can show that its node is the cause.
         if terms is NameTerms.READER or (terms is None and not is_explained):
-            links.append(ReadOnlyLink(inviter, node))
+            links.append(ReadOnlyLink(upstream, node))
         if terms in (None, NameTerms.WRITER):
             break
         is_explained = terms is NameTerms.READER
-        node = inviter
+        node = upstream
     return links[::-1]

@@ -94,6 +94,7 @@ class RemovalPlanner:
         is_request = not self.decides(node)
         is_below = facts.me in facts.nodes.inviters(node)
         is_below |= bool(facts.nodes.branches(node, facts.state.links))
+        is_below |= self._may_pursue(node)
         if node == facts.me or (is_request and not is_below):
             raise NotBelow(facts.journal, node)
         boundary = _Boundary(after) if isinstance(after, int) else self._after_entry(after)
@@ -116,6 +117,17 @@ class RemovalPlanner:
             or any(marks.undated(log.id, log.size) > cut.sizes.get(log.id, 0) for cut, log in logs),
             spares_earlier=spares_earlier,
         )
+
+    def _may_pursue(self, node: bytes) -> bool:
+        """Return whether `node` has moved out of this branch, and no other node has removed it.
+
+        A thief must not escape by moving first. But if another node has removed the key already,
+        the answer to a new request would replace that cut, and could bring stolen entries back.
+        """
+        facts = self.facts
+        standing = facts.state.standing
+        deciders = {standing.deciders[cut.place] for cut in standing.by_node.get(node, ())}
+        return facts.has_left(node, facts.me) and deciders <= {facts.me}
 
     def answer(self, request: NodeCut, place: EntryPlace) -> list[NodeCut]:
         """Return the cuts that answer a request. They also keep what the requester had by then."""

@@ -80,7 +80,7 @@ class Facts(Protocol):
         """Return whether `peer` brought an orphan's entry, or all entries that a cut of it covers.
 
         An *orphan* is a node whose inviter was removed, and that has joined another branch.
-        The branch that a node has moved from has brought what preceded the move, and any cut.
+        The branch that a node has moved from has brought the entries of that time, and any cut.
         """
 
     def precedes_move(self, word: PeerWord, subject: EntryPlace | NodeCut) -> bool:
@@ -166,8 +166,8 @@ def _cut_from_below(cut: NodeCut, word: PeerWord, facts: Facts) -> ClaimVerdict:
     # A downstream that could cut itself would withdraw its own patches that way.
     if cut.node == word.peer or not facts.has_room_for(cut, word.signer, word.peer):
         return REFUSED
-    is_in_branch = facts.is_behind(cut.node, word.peer) and not facts.precedes_move(word, cut)
-    if is_in_branch or facts.has_brought(word.peer, cut):
+    has_say = facts.is_behind(cut.node, word.peer) or facts.has_brought(word.peer, cut)
+    if has_say and not facts.precedes_move(word, cut):
         return ADOPTED
     return ClaimVerdict(
         ClaimOutcome.REFUSED if facts.knows(cut.node) else ClaimOutcome.WAITING, cut.node

@@ -25,6 +25,7 @@ _CONSENT: Final = re.compile(
 )
 _DONE: Final = re.compile(
     r"moved ([0-9a-f]{64}) ([1-9][0-9]{0,8}) ([A-Za-z0-9_][A-Za-z0-9._-]{0,63})"
+    r"((?: [0-9a-f]{32}:[0-9]+)*)"
 )
 _APPLY: Final = re.compile(r"apply ([0-9a-f]{32}:[0-9]+)-([1-9][0-9]{0,14})")
 _TIME: Final = re.compile(r"0|[1-9][0-9]{0,14}")
@@ -131,14 +132,20 @@ class MoveConsent:
 
 @dataclass(frozen=True, slots=True)
 class MoveDone:
-    """Says that `node` has followed the signer in its move `number`, and is called `name` there."""
+    """Says that `node` has followed the signer in its move `number`, and is called `name` there.
+
+    `sizes` has how much of its logs the signer got from others, and not from `node` itself.
+    """
 
     node: bytes
     number: int
     name: str
+    sizes: Mapping[bytes, int] = field(default_factory=dict)
 
     def __str__(self) -> str:
-        return f"moved {self.node.hex()} {self.number} {self.name}"
+        words = ["moved", self.node.hex(), str(self.number), self.name]
+        words += (str(EntryPlace(log, size)) for log, size in self.sizes.items())
+        return " ".join(words)
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,7 +181,7 @@ def parse_ruling(tag: str, text: str) -> Ruling | Apply:
         node, old, new = map(bytes.fromhex, found.group(1, 3, 4))
         return MoveConsent(node, int(found[2]), old, new, _sizes(found[5]))
     if found := _DONE.fullmatch(text):
-        return MoveDone(bytes.fromhex(found[1]), int(found[2]), found[3])
+        return MoveDone(bytes.fromhex(found[1]), int(found[2]), found[3], _sizes(found[4]))
     return EntryErasure(EntryPlace.parse(text))
 
 

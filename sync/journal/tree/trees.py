@@ -308,7 +308,8 @@ class JournalTrees:
         facts = self._facts(journal)
         self.is_due |= is_new and self._adoption.note_arrival(node)
         links = facts.state.links
-        if has_grown and peer in links.downstreams and facts.is_orphan(node):
+        is_arriving = peer == node and facts.state.moves.is_allowed(node, self._me)
+        if has_grown and (is_arriving or (peer in links.downstreams and facts.is_orphan(node))):
             facts.nodes.note_moved(peer, log.id, start, end)
         if is_erasures(log.name.journal):
             self.note_signed(log)
@@ -453,11 +454,12 @@ class JournalTrees:
         return NameTerms.READER_BY_INHERITANCE if state.is_read_only else NameTerms.WRITER
 
     def _completed_moves(self, facts: StoredFacts) -> list[MoveDone]:
-        state = facts.state
+        links = facts.state.links
+        arrived = links.downstreams.intersection(self._arrived.pop(facts.journal, ()))
         return [
-            MoveDone(node, state.moves.next_number(node), _name_for(node, state.links.names[node]))
-            for node in sorted(self._arrived.pop(facts.journal, ()))
-            if node in state.links.downstreams and state.moves.is_allowed(node, self._me)
+            record
+            for node in sorted(arrived)
+            for record in MovePlanner(facts).completion(node, _name_for(node, links.names[node]))
         ]
 
     def _expire_step(self) -> bool:
@@ -567,9 +569,9 @@ class JournalTrees:
     def read_only_links(self, journal: str) -> list[ReadOnlyLink]:
         return read_only_links(self._nodes(journal), self._me)
 
-    def precedes_move(self, journal: str, node: bytes, place: EntryPlace) -> bool:
-        """Return whether `node` wrote an entry before it moved into this node's branch."""
-        return place.seq < self._facts(journal).sizes_before_move(node, self._me).get(place.log, 0)
+    def precedes_move(self, journal: str, place: EntryPlace) -> bool:
+        """Return whether an entry's node wrote it in another branch, and has moved since."""
+        return self._facts(journal).was_written_elsewhere(place, self._me)
 
     def removed(self, journal: str) -> frozenset[bytes]:
         return frozenset(self.state(journal).standing.by_node)

@@ -123,7 +123,7 @@ def test_a_consent_moves_no_laptop_that_has_not_joined(tree):
     assert paths(tree) == {"north/n1"}
 
 
-def test_the_new_inviter_rules_only_on_what_follows_the_consent(tree):
+def test_the_new_inviter_rules_only_on_what_follows_the_move(tree):
     old = tree.add(tree.n1, "old")
     move(tree)
     new = tree.add(tree.n1, "new")
@@ -141,14 +141,12 @@ def test_a_cut_in_parts_keeps_the_earlier_entries_too(tree):
     tree.assert_shown(["old"], tree.hq)
 
 
-def test_the_old_inviter_erases_only_what_precedes_the_consent(tree):
+def test_the_old_inviter_erases_only_what_precedes_the_move(tree):
     old = tree.add(tree.n1, "old")
     move(tree)
     new = tree.add(tree.n1, "new")
     tree.rule(tree.north, EntryErasure(old), EntryErasure(new))
     tree.assert_shown(["new"], tree.hq, tree.south)
-    with pytest.raises(NotBelow):
-        tree.remove(tree.north, tree.n1, 0)
 
 
 def test_a_moved_laptop_erases_its_own_earlier_entry(tree):
@@ -268,9 +266,10 @@ def test_a_consent_needs_an_entitled_signer_and_a_node_without_a_branch(tree):
         (tree.south, tree.n1, tree.south, MoveObstacle.NOT_ENTITLED),
         (tree.n1, tree.n1, tree.south, MoveObstacle.NOT_ENTITLED),
         (tree.hq, tree.n1, tree.north, MoveObstacle.ALREADY_THERE),
-        (tree.hq, tree.north, tree.south, MoveObstacle.HAS_BRANCH),
     ):
         assert obstacle(planner(signer).consent, node.id, new.id)[0] is expected
+    refusal = obstacle(planner(tree.hq).consent, tree.north.id, tree.south.id)
+    assert refusal == (MoveObstacle.HAS_BRANCH, tree.n1.id)
 
 
 def test_a_flood_of_consents_is_bounded(tree, monkeypatch):
@@ -278,3 +277,90 @@ def test_a_flood_of_consents_is_bounded(tree, monkeypatch):
     keys = (bytes([number]) * 32 for number in range(9))
     tree.rule(tree.north, *(MoveConsent(tree.n1.id, 1, tree.north.id, key, {}) for key in keys))
     assert len(tree.hq.engine.trees.state("notes").moves.allowed[tree.n1.id]) == 3
+
+
+def test_the_new_inviter_has_no_say_over_what_the_old_link_delivered_after_the_consent(tree):
+    consent(tree, tree.hq, tree.n1, tree.south)
+    late = tree.add(tree.n1, "late")
+    tree.cut(tree.north, tree.n1)
+    unsent = tree.add(tree.n1, "unsent")
+    join(tree, tree.n1, tree.south)
+    removal = tree.south.engine.trees.plan_removal("notes", tree.n1.id, 0, tree.now.wall_ms)
+    assert (removal.entries, removal.spares_earlier) == (1, True)
+    tree.rule(tree.south, EntryErasure(late), EntryErasure(unsent))
+    tree.assert_shown(["late"], tree.hq, tree.north)
+
+
+def test_what_the_laptop_delivers_before_it_follows_belongs_to_the_new_inviter(tree):
+    consent(tree, tree.hq, tree.n1, tree.south)
+    tree.cut(tree.north, tree.n1)
+    tree.add(tree.n1, "stolen")
+    tree.pair(tree.south, tree.n1)  # `join` links first, and follows once it has the terms
+    tree.settle(30)
+    tree.assert_shown(["stolen"], tree.south)
+    join(tree, tree.n1, tree.south)
+    tree.remove(tree.south, tree.n1, 0)
+    tree.assert_shown([], *others(tree))
+
+
+@pytest.mark.parametrize("next_inviter", ["south", "s1"])
+def test_a_second_move_gives_no_say_over_what_preceded_the_first(tree, next_inviter):
+    old = tree.add(tree.n1, "old")
+    move(tree)
+    new = getattr(tree, next_inviter)
+    tree.rule(tree.south, MoveConsent(tree.n1.id, 2, tree.south.id, new.id, {old.log: 99}))
+    join(tree, tree.n1, new)
+    tree.rule(new, MoveDone(tree.n1.id, 2, "n1"))
+    tree.rule(tree.south, EntryErasure(old), NodeCut(tree.n1.id, {}))
+    tree.assert_shown(["old"], tree.hq, tree.north)
+
+
+def test_the_old_inviter_removes_a_stolen_laptop_that_has_moved(tree):
+    tree.add(tree.n1, "honest")
+    stolen_at = tree.moment()
+    tree.add(tree.n1, "stolen in the north")
+    move(tree)
+    tree.add(tree.n1, "stolen in the south")
+    assert tree.remove(tree.north, tree.n1, stolen_at).is_request
+    tree.assert_shown(["honest"], *others(tree))
+    assert not tree.south.engine.trees.policy.may_sync(tree.n1.id, "notes")
+    assert not tree.hq.engine.trees.state("notes").standing.requests()
+
+
+def test_the_old_inviter_does_not_replace_the_removal_by_the_new_one(tree):
+    move(tree)
+    tree.remove(tree.south, tree.n1, tree.moment())
+    with pytest.raises(NotBelow):
+        tree.remove(tree.north, tree.n1, tree.moment())
+
+
+def test_a_stolen_inviter_does_not_make_a_reader_a_writer_for_its_move(tree):
+    tree.north.policy.readers.add(tree.n1.id)
+    tree.changed(tree.north)
+    tree.settle(30)
+    stolen_at = tree.moment()
+    tree.north.policy.readers.clear()
+    tree.changed(tree.north)
+    tree.settle(30)
+    tree.remove(tree.hq, tree.north, stolen_at)
+    consent(tree, tree.hq, tree.n1, tree.south)
+    arrival = planner(tree.south).check_arrival
+    assert obstacle(arrival, tree.n1.id, may_write=True)[0] is MoveObstacle.READER
+
+
+def test_a_stolen_top_cannot_invent_an_earlier_inviter(tree):
+    stolen_at = tree.moment()
+    tree.rule(tree.hq, MoveConsent(tree.n1.id, 1, tree.south.id, tree.north.id, {}))
+    tree.restart(tree.n1)
+    tree.settle(30)
+    tree.remove(tree.north, tree.hq, stolen_at)
+    assert paths(tree, tree.north) == {"north/n1"}
+
+
+def test_a_reader_that_has_changed_its_upstream_is_sent_to_the_present_one(tree):
+    tree.north.policy.readers.add(tree.n1.id)
+    tree.south.policy.readers.add(tree.n1.id)
+    tree.changed(tree.north)
+    tree.settle(30)
+    join(tree, tree.n1, tree.south)  # without a consent, so its inviter stays the same
+    assert tree.n1.engine.trees.read_only_links("notes") == [(tree.south.id, tree.n1.id)]

@@ -102,6 +102,9 @@ async def test_a_move_that_is_refused_changes_nothing(tmp_path, monkeypatch):
         assert f"on north, run: akshi-node trust move {n2.node.did}" in refusal.value.hint
         with pytest.raises(Denied, match="only north"):
             await consent(south, n2, south)
+        with pytest.raises(Denied, match="it has invited north/n2") as refusal:
+            await consent(hq, north, south)
+        assert "akshi-node trust move north/n2 --to" in refusal.value.hint
         await consent(north, n2, south)
         with pytest.raises(Denied, match="may only read"):
             await invite(south, allow=["journal:catalog"], read_only=[])
@@ -147,6 +150,24 @@ async def test_removal_by_the_new_inviter_also_ends_the_journals_that_stayed_beh
         removal = await south.node.call(journals.remove_writer, "n2", after_ms=1)
         assert [undone.journal for undone in removal.journals if undone.spares_earlier]
         await until(lambda: not north.node.trust.is_trusted(n2.key))
+
+
+async def test_a_used_invitation_does_not_move_a_node_again(tmp_path):
+    async with districts(tmp_path) as (hq, north, south, n2):
+        await consent(hq, n2, south)
+        line = await invite(south)
+        await n2.node.call(invitations.join, line, name="south", move=True)
+        for journal in ("stock", "catalog"):
+            await has_terms(hq, journal, (south, n2))
+            await has_terms(north, journal, (south, n2))
+        (key,) = (bytes.fromhex(row.id) for row in south.node.invite.listed() if row.name == "n2")
+        assert south.node.invite.why_not(n2.key, key) is None  # a retry
+
+        await consent(hq, n2, north)
+        await n2.node.call(invitations.join, await invite(north, move="n2", name=None), move=True)
+        for journal in ("stock", "catalog"):
+            await has_terms(south, journal, (north, n2))
+        assert "no consent" in south.node.invite.why_not(n2.key, key)
 
 
 async def test_a_reader_that_leaves_its_upstream_writes_only_after_taking_over(tmp_path):
