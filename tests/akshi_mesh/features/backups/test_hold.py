@@ -416,3 +416,30 @@ def test_held_member_neither_renews_nor_looks_up_a_name(fleet):
         assert not select.select([registrar], [], [], 0)[0]
         member.process.client.call(trust_operations.confirm)
         assert select.select([registrar], [], [], world.WAIT_S)[0]
+
+
+def test_exception_that_fails_leaves_the_node_on_hold(fleet):
+    hq, _ = fleet
+    hq.process.stop()  # only a running registrar can revoke
+    hold(hq, AccessKind.MEMBERS)
+    assert hq.type("trust", "confirm", "--except", "member:member").code
+    assert "member:member" in held_names(hq)
+
+
+@pytest.mark.parametrize("kind", [AccessKind.MONEY, AccessKind.SECRETS])
+def test_task_waits_for_the_key_and_the_budget_of_a_model(directory, server, kind):
+    route = (
+        f'[[router.routes]]\nname = "paid"\nprovider = "openai"\nbase_url = "{server.url}/v1"\n'
+        'model = "m"\nprice_in = "1.00EUR"\nprice_out = "1.00EUR"\n'
+    )
+    thinker = world.agent("thinker", "echo", capabilities=["inference"])
+    node = world.node(directory, "office", route + thinker + ECHO)
+    options = ("--endpoint", f"{server.url}/v1", "--agent", "route.paid", "--key", "file")
+    assert node.type("secrets", "set", "key", *options, stdin=KEY.encode()).code == 0
+    hold(node, kind)
+    with world.running(node):
+        waiting = send(node, "self/thinker", "hello")
+        assert node.ask("self/echo", "local")["text"] == "local"
+        assert CONFIRM in node.must("why", waiting).err
+        node.must("trust", "confirm")
+        wait_for(node, waiting, state=COMPLETED)
