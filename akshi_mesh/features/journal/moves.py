@@ -149,7 +149,7 @@ class NodeMover:
             case MoveObstacle.ALREADY_THERE:
                 return "the new inviter must be another node than it and its present one", ""
             case MoveObstacle.HAS_BRANCH:
-                first = f"akshi-node trust move {shlex.quote(name)} --to NODE"
+                first = f"akshi-node trust move {shlex.quote(name)} --to {Did(new)}"
                 hint = f"first remove that node with --undo-after, or move it: {first}"
                 return f"it has invited {name}, and a whole branch cannot move", hint
             case MoveObstacle.TOO_DEEP:

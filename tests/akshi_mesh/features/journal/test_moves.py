@@ -104,7 +104,7 @@ async def test_a_move_that_is_refused_changes_nothing(tmp_path, monkeypatch):
             await consent(south, n2, south)
         with pytest.raises(Denied, match="it has invited north/n2") as refusal:
             await consent(hq, north, south)
-        assert "akshi-node trust move north/n2 --to" in refusal.value.hint
+        assert f"akshi-node trust move north/n2 --to {south.node.did}" in refusal.value.hint
         await consent(north, n2, south)
         with pytest.raises(Denied, match="may only read"):
             await invite(south, allow=["journal:catalog"], read_only=[])
