@@ -132,7 +132,7 @@ def test_decode_returns_a_record_or_raises_its_error(data: bytes) -> None:
         (
             {5: ["b2b:a"]},
             "right 'b2b:a': expected one of a2a, journal, keeper, inference, reader, writers, "
-            "eraser, upstream, downstream before the colon",
+            "eraser, destroyer, upstream, downstream before the colon",
         ),
         ({6: [b"ab", 1]}, "sealed expects bytes"),
         ({6: b"\x00"}, "expected an array of 2 items"),

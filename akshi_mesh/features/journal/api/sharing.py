@@ -242,7 +242,7 @@ async def allow_move(journals: JournalService, who: str, *, to: str) -> AllowedM
 
 @operations.changes()
 async def take_over(journals: JournalService, journal: str) -> Done:
-    """Allow writing to a read-only journal that no longer has an upstream.
+    """Make a read-only journal writable once its upstream is gone.
 
     Example: akshi-node journal take-over prices
     """
