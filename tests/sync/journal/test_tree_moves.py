@@ -364,3 +364,38 @@ def test_a_reader_that_has_changed_its_upstream_is_sent_to_the_present_one(tree)
     tree.settle(30)
     join(tree, tree.n1, tree.south)  # without a consent, so its inviter stays the same
     assert tree.n1.engine.trees.read_only_links("notes") == [(tree.south.id, tree.n1.id)]
+
+
+def test_removing_a_stolen_inviter_ends_its_unused_consent(tree):
+    stolen_at = tree.moment()
+    consent(tree, tree.north, tree.n1, tree.south)
+    tree.remove(tree.hq, tree.north, stolen_at)
+    arrival = planner(tree.south).check_arrival
+    assert obstacle(arrival, tree.n1.id, may_write=True)[0] is MoveObstacle.NO_CONSENT
+
+
+def test_an_inviter_cannot_consent_to_a_later_move_in_advance(tree):
+    tree.rule(tree.north, MoveConsent(tree.n1.id, 2, tree.north.id, tree.north.id, {}))
+    move(tree)
+    tree.rule(tree.north, MoveDone(tree.n1.id, 2, "n1"))
+    assert paths(tree, tree.hq, tree.south) == {"south/n1"}
+
+
+def test_an_answer_keeps_the_earlier_entries_that_its_request_keeps(tree):
+    tree.add(tree.n1, "old")
+    move(tree)
+    sizes = planner(tree.south).facts.sizes_before_move(tree.n1.id, tree.south.id)
+    tree.rule(tree.south, NodeCut(tree.n1.id, sizes, after_ms=0))
+    (answer,) = tree.hq.engine.trees.state("notes").standing.by_node[tree.n1.id]
+    assert answer.cut.cause
+    tree.rule(tree.south, NodeCut(tree.n1.id, {}, answer.cut.cause))
+    tree.assert_shown(["old"], tree.hq, tree.north)
+
+
+def test_a_node_above_only_the_old_inviter_cannot_consent(tree):
+    tree.invite(tree.n1, tree.extra)
+    tree.settle(30)
+    refusal = obstacle(planner(tree.north).consent, tree.extra.id, tree.south.id)
+    assert refusal[0] is MoveObstacle.NOT_ENTITLED
+    tree.rule(tree.north, MoveConsent(tree.extra.id, 1, tree.n1.id, tree.south.id, {}))
+    assert not tree.hq.engine.trees.state("notes").moves.allowed
