@@ -13,6 +13,7 @@ if TYPE_CHECKING:
 def fill(hooks: HomeHooks) -> None:
     hooks.on_backup.append(_copy_labels)
     hooks.on_restore.append(_mark_mcp_servers)
+    hooks.on_loss.append(_distrust_lost)
     hooks.on_recovery["data-flow labels"] = lambda old, database, _: _copy_labels(old, database)
 
 
@@ -33,4 +34,10 @@ def _copy_labels(database: Database, copy: Database) -> None:
 def _mark_mcp_servers(database: Database) -> list[str]:
     from akshi_mesh.features.agents.labels.restored import mark_mcp_servers
 
-    return mark_mcp_servers(database)
+    return mark_mcp_servers(database, "restore")
+
+
+def _distrust_lost(database: Database, tables: frozenset[str]) -> str:
+    from akshi_mesh.features.agents.lost_approvals import distrust_lost
+
+    return distrust_lost(database, tables)

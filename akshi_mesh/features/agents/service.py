@@ -73,6 +73,7 @@ if TYPE_CHECKING:  # commands that only read files need no supervisor
     from sandbox.agents.supervisor import Supervisor
     from sandbox.runtimes.base import Image
 
+LOST_APPROVAL: Final = "lost"  # in place of the CID that a repair could not read
 _OWN_TABLES: Final = (
     """
 CREATE TABLE IF NOT EXISTS agent_modules (
@@ -113,10 +114,10 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
     what = "its source" if spec.source else "its file"
     if spec.uses_runner:  # revoking a grant must not add private data without the owner knowing
         what = "its lock or its source (which includes any subfolder that is not granted to it)"
-    return ModuleProblem(
-        f"{what} has changed: {approved} was approved, but it is now {cid}",
-        f"akshi-node agents reload {spec.name} --cid {cid}",
-    )
+    why = f"{what} has changed: {approved} was approved, but it is now {cid}"
+    if approved == LOST_APPROVAL:
+        why = "a repair lost the approval of its code, which may have changed since"
+    return ModuleProblem(why, f"akshi-node agents reload {spec.name} --cid {cid}")
 
 
 def _program_spec(
@@ -189,7 +190,8 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
             agents = [  # the others serve their approved copy
                 spec
                 for spec in agents
-                if not _may_fall_back(spec, _last_path(database, spec.name))
+                if approved.get(spec.name) == LOST_APPROVAL
+                or not _may_fall_back(spec, _last_path(database, spec.name))
                 or not _has_stored_code(database, spec.name)
             ]
             paths = {spec.name: spec.path for spec in agents}
@@ -256,7 +258,8 @@ class ApprovedComponents:
     def fallback_cid(self, spec: AgentSpec) -> str | None:
         """See `ModulePort.fallback_cid`."""
         approved = self.approved(spec.name) if spec.is_own_python else None
-        return approved if approved and _may_fall_back(spec, self._path(spec.name)) else None
+        is_known = approved not in (None, LOST_APPROVAL)
+        return approved if is_known and _may_fall_back(spec, self._path(spec.name)) else None
 
     def settle(self, records: AgentRecords, specs: Iterable[AgentSpec]) -> None:
         """Resolve interrupted agent updates by approving the code that `specs` now configures."""

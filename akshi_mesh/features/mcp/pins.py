@@ -28,6 +28,7 @@ _FIELDS = ("name", "title", "description", "inputSchema", "outputSchema", "annot
 _SEPARATORS = str.maketrans("-./", "___")
 # Characters that look alike in many fonts. Case is folded afterward.
 _LOOK_ALIKES = str.maketrans("I1O0-./", "llOO___")
+_NO_FIRST_USE = ""  # in place of a tool's name, in the row that `end_first_use` writes
 TABLES = (
     """
 CREATE TABLE IF NOT EXISTS mcp_pins (
@@ -50,6 +51,12 @@ CREATE TABLE IF NOT EXISTS mcp_reads (
 ) STRICT
 """,
 )
+
+
+def end_first_use(database: Database, agent: str, server: str) -> None:
+    """Stop approving a server's tools automatically, because their pins may have been lost."""
+    sql = "INSERT OR IGNORE INTO mcp_pins VALUES (?, ?, ?, NULL, NULL, 0)"
+    database.execute(sql, (agent, server, _NO_FIRST_USE))
 
 
 def hints_destruction(annotations: object) -> bool:
@@ -254,11 +261,16 @@ class Pins:
         with self.database.transaction(fsync=True):
             known = {row.tool: row for row in self.rows(agent, spec.name)}
             is_first_sight = not known
+            has_lost_pins = self.database.value(
+                "SELECT 1 FROM mcp_pins WHERE agent = ? AND server = ? AND tool = ?",
+                (agent, spec.name, _NO_FIRST_USE),
+            )
             for name, definition in sorted(listing.tools.items()):
                 if not spec.allows(name):
                     continue
                 row = known.get(name)
-                may_pin = is_first_sight or (spec.lists_exactly(name) and row is None)
+                is_first_use = is_first_sight or (spec.lists_exactly(name) and row is None)
+                may_pin = is_first_use and not has_lost_pins
                 if may_pin or (row is not None and row.pinned == definition.text):
                     self._settle(agent, spec.name, definition, is_new=row is None)
                     usable[name] = definition
@@ -392,9 +404,9 @@ class Pins:
         found = self.database.rows(
             "SELECT agent, server, tool, pinned, offered, at_ms, pinned = definition"
             " FROM mcp_pins LEFT JOIN mcp_reads USING (agent, server, tool)"
-            " WHERE (?1 IS NULL OR agent = ?1) AND (?2 IS NULL OR server = ?2)"
+            " WHERE (?1 IS NULL OR agent = ?1) AND (?2 IS NULL OR server = ?2) AND tool != ?3"
             " ORDER BY agent, server, tool",
-            (agent, server),
+            (agent, server, _NO_FIRST_USE),
         )
         return [replace(Pinned(*row[:-1]), reads=bool(row[-1])) for row in found]
 
