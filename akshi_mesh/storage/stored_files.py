@@ -55,6 +55,9 @@ IN_HOME: Final = {
     "security/devices.cbor": ListedPath(
         PEER, "Your devices, also the removed ones", authority=PERMITS | FORBIDS
     ),
+    "security/fleet-*.cbor": ListedPath(
+        PEER, "A copy of a fleet's revocation list", authority=FORBIDS
+    ),
     "security/handover.cbor": ListedPath(
         PEER, "Your current devices, as a restore found them", "The next start", FORBIDS
     ),

@@ -3,6 +3,9 @@
 Each member is a row that is loaded on demand. Members therefore cost nothing until they connect,
 and nothing iterates over all of them. A row is kept after its membership expires, to provide a name
 for old tasks and journal entries.
+
+Each revocation list also has a copy beside the trust file. That file admits a whole fleet, so the
+loss of the database would otherwise admit its revoked members again.
 """
 
 import hashlib
@@ -11,12 +14,14 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import cached_property
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
 from akshi_mesh.context.trusted_nodes import KnownMember
 from identity.errors import Expired, IdentityError, TrustRefused
+from identity.files import replace_file
 from identity.keys import Did
 from identity.membership import (
     Membership,
@@ -343,12 +348,13 @@ class MemberBook:
 
     def revocations(self, fleet: bytes) -> RevocationList | None:
         if fleet not in self._lists:
-            data = self._paper(fleet)
-            found = None
-            if data is not None:
+            found = []
+            for data in filter(None, (self._paper(fleet), self._read_copy(fleet))):
                 with suppress(IdentityError):  # from another network, like all that it revokes
-                    found = open_revocations(data, network=self.network(), now_ms=_LONG_AGO_MS)
-            self._lists[fleet] = found
+                    found.append(
+                        open_revocations(data, network=self.network(), now_ms=_LONG_AGO_MS)
+                    )
+            self._lists[fleet] = max(found, key=lambda revoked: revoked.rank, default=None)
         return self._lists[fleet]
 
     def is_revoked(self, key: bytes) -> bool:
@@ -379,6 +385,7 @@ class MemberBook:
             return False
         self._lists[fleet] = after
         out = self._newly_out(before, after)
+        self._write_copy(fleet, data)
         try:
             self._keep_paper(fleet, data)
             names = " ".join(map(self.trust.name_of, out[:_NAMED_MAX]))
@@ -447,6 +454,20 @@ class MemberBook:
             self.database.execute(
                 "INSERT OR REPLACE INTO fleet_papers VALUES (?, ?)", (fleet, data)
             )
+
+    def _copy_path(self, fleet: bytes) -> Path:
+        return self.trust.folder / f"fleet-{fleet.hex()}.cbor"
+
+    def _read_copy(self, fleet: bytes) -> bytes | None:
+        with suppress(OSError):
+            return self._copy_path(fleet).read_bytes()
+        return None
+
+    def _write_copy(self, fleet: bytes, data: bytes) -> None:
+        try:
+            replace_file(self._copy_path(fleet), data)
+        except OSError as error:  # the database still gets the list
+            log.error("store.trouble", why=str(error), hint="akshi-node doctor")
 
     def _open(
         self, chain: bytes, key: bytes, now_ms: int, *, may_be_over: bool = False

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from akshi_mesh.process.disk_reserve import DiskReserve
 from identity.errors import KeyFileError
-from identity.files import load_trust, save_trust
+from identity.files import SECURITY, load_trust, save_trust
 from identity.trust import TrustStore
 from sync.errors import StorageUnavailable, StoreFull, StoreReadOnly, store_error
 
@@ -27,6 +27,11 @@ class TrustFile:
     @property
     def store(self) -> TrustStore:
         return self._store
+
+    @property
+    def folder(self) -> Path:
+        """The folder that has the trust file."""
+        return self._home / SECURITY
 
     def listen(self, listener: Listener) -> None:
         """Register `listener` to be called after each change has taken effect."""

@@ -21,6 +21,7 @@ from identity.trust import Capability
 from identity.trust_entries import RemovalState, UpstreamRemoval
 from sandbox.rules.permissions import Use, refusal
 from sync.errors import StoreFull
+from sync.storage.database import Database
 from sync.tasks.events import RightsChanged
 from tests.akshi_mesh.features.trust.member_node import NOW_MS, Node
 from tests.akshi_mesh.features.trust.world import ME
@@ -352,3 +353,22 @@ def test_a_shared_model_uses_only_the_budget_of_the_tag_that_allows_it(node):
     budgets = {party.who: str(party.spend_per_day) for party in node.work.for_model(key, "big")}
     assert budgets == {str(Did(key)): "2.00EUR", f"the tag gpu of {node.acme.did}": "2.00EUR"}
     assert refusal(node.work.for_model(key, "other"), Use(Capability.INFERENCE, "other"))
+
+
+def test_member_stays_revoked_when_database_is_lost(node):
+    revoked, kept = node.member(), node.member()
+    node.book.apply(node.acme.revocations(1, revoked))
+    node.database = Database.open(":memory:", schemas=())
+    node.restart()
+    assert "revoked" in str(node.book.take(revoked, node.acme.chain(revoked)))
+    assert node.book.take(kept, node.acme.chain(kept)) is None
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_stale_or_damaged_copy_of_revocations_does_not_replace_stored_list(node, is_damaged):
+    revoked = node.member()
+    node.book.apply(node.acme.revocations(2, revoked))
+    (copy,) = node.home.glob("security/fleet-*.cbor")
+    copy.write_bytes(b"damaged" if is_damaged else node.acme.revocations(1))
+    node.restart()
+    assert node.book.is_revoked(revoked)
