@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import click
 
-from akshi_mesh.api.findings import report_of
+from akshi_mesh.api.findings import passed, report_of
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
@@ -561,6 +561,8 @@ def fsck(
 def _finish_fsck(
     session: Session, report: CheckReport, *, repair: bool, recover: bool, keeps_access: bool
 ) -> None:
+    if repair and not session.as_json:
+        report = _with_intact_tables_counted(report)
     try:
         print_report(session, report, what="fsck")
     finally:  # a finding that no repair can fix must not keep the owner from answering
@@ -577,6 +579,20 @@ def _finish_fsck(
                 f"a repair set {aside.name} aside; if journal entries are missing, stop the node "
                 f"and run: akshi-node fsck --recover {shlex.quote(str(aside))}"
             )
+
+
+def _with_intact_tables_counted(report: CheckReport) -> CheckReport:
+    """Replace the lines of some 200 intact tables with one, so that the losses can be seen."""
+    shown = [
+        finding
+        for finding in report["findings"]
+        if not (finding["ok"] and finding["what"].startswith("table "))
+        or finding.get("is_warning")
+        or finding.get("is_lost")
+    ]
+    if count := len(report["findings"]) - len(shown):
+        shown.append(passed("other tables", f"{count} kept whole"))
+    return {**report, "findings": shown}
 
 
 def _recover(session: Session, aside: Path, checked: CheckReport) -> list[Finding]:
