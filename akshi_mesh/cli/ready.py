@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.presentation.escape import escape_text
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import AgentInfo, NodeStatus
@@ -22,6 +23,9 @@ def print_ready(session: Session, status: NodeStatus) -> None:
             f"ready in {status['start_to_ready_s']:.2f} s",
         ),
     )
+    if hold := status.get("hold"):
+        output.note(escape_text(f"this node is on hold, because {hold['why']}"))
+        output.hint(hold["hint"])
     if sys.stdout.isatty() and not session.as_json:
         output.note("to see it in your browser: akshi-node dashboard")
 

@@ -8,6 +8,7 @@ import shlex
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from difflib import get_close_matches
 from functools import partial
 
 import click
@@ -36,7 +37,7 @@ from identity.files import load_trust
 _WITH_MEMBERS = frozenset({AccessKind.PEERS, AccessKind.MEMBERS})
 _NOTHING = "nothing"
 _QUESTION = (
-    f"What have you withdrawn since? Type its names from this list, or `{_NOTHING}`. "
+    f"What have you withdrawn from this list? Type the names, or `{_NOTHING}`. "
     "Enter leaves the node on hold"
 )
 
@@ -83,8 +84,13 @@ def review_hold(
         output.note("the node is no longer on hold")
 
 
-def confirm(session: Session, exceptions: Sequence[str], *, is_preview: bool) -> None:
-    """Withdraw `exceptions`, and lift the hold. Raises UsageError before it changes anything."""
+def confirm(
+    session: Session, exceptions: Sequence[str], *, is_preview: bool, may_ask: bool
+) -> None:
+    """Withdraw `exceptions`, and lift the hold. Raises UsageError before it changes anything.
+
+    Every hint names the bare command, so at a terminal that asks for the exceptions.
+    """
     session.require_home()
     hold_lost_database(session.home)
     hold = read_hold(session.home.hold_path)
@@ -97,6 +103,10 @@ def confirm(session: Session, exceptions: Sequence[str], *, is_preview: bool) ->
     held = _held_access(session, hold)
     withdrawn = _named(held, exceptions)
     _print_list(hold, [access for access in held if access not in withdrawn])
+    if may_ask and held and not (exceptions or is_preview) and sys.stdin.isatty():
+        answer = _ask(held)
+        is_preview = answer is None
+        withdrawn = answer or []
     if not is_preview:
         _lift(session, hold, withdrawn)
     session.answer(
@@ -109,7 +119,9 @@ def confirm(session: Session, exceptions: Sequence[str], *, is_preview: bool) ->
 
 
 def _print_list(hold: AccessHold, held: Sequence[HeldAccess]) -> None:
-    output.note(escape_text(f"{hold.why}; confirming brings this access back:"))
+    output.note(escape_text(f"this node is on hold, because {hold.why}"))
+    if held:
+        output.note("confirming brings this access back:")
     for access in held:
         output.note(escape_text(f"  {shlex.quote(access.name)}  {access.detail}".rstrip()))
 
@@ -121,7 +133,7 @@ def _ask(held: Sequence[HeldAccess]) -> list[HeldAccess] | None:
         if answer.lower() == _NOTHING:
             return []
         try:
-            names = shlex.split(answer)
+            names = [name.removesuffix(",") for name in shlex.split(answer)]
             return _named(held, names) if names else None
         except (ValueError, UsageError) as mistake:
             output.note(str(mistake))
@@ -131,7 +143,11 @@ def _named(held: Sequence[HeldAccess], names: Sequence[str]) -> list[HeldAccess]
     known = {access.name for access in held}
     for name in names:
         if name not in known:
-            raise UsageError(f"{name[:80]!r} is not on hold", hint=f"{CONFIRM} --dry-run")
+            similar = sorted(listed for listed in known if listed.partition(":")[2] == name)
+            similar = similar or get_close_matches(name[:200], known, n=1, cutoff=0.8)
+            advice = f"; did you mean {' or '.join(map(shlex.quote, similar))}?" if similar else ""
+            why = escape_text(f"{name[:80]!r} is not in the list{advice}")
+            raise UsageError(why, hint=f"{CONFIRM} --dry-run")
     return [access for access in held if access.name in names]
 
 

@@ -46,7 +46,8 @@ class AccessHold:
 
     def describe(self) -> str:
         """Return one line for the owner, which ends with the command that lifts the hold."""
-        kinds = ", ".join(_WORDS.get(kind, kind) for kind in AccessKind if kind in self.kinds)
+        *others, last = (_WORDS.get(kind, kind) for kind in AccessKind if kind in self.kinds)
+        kinds = f"{', '.join(others)} or {last}" if others else last
         return (
             f"this node is on hold, because {self.why}; it uses no {kinds} until you confirm "
             f"them, with --except NAME for what you have withdrawn (--dry-run lists the names): "

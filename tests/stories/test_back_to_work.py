@@ -15,7 +15,7 @@ from tests.promises import world
 pytestmark = [pytest.mark.slow("extended"), pytest.mark.usefixtures("run", "forked_packer")]
 
 ECHO = world.agent("echo", "echo")
-QUESTION = "What have you withdrawn since?"
+QUESTION = "What have you withdrawn"
 
 
 def attach_photo(node):

@@ -112,7 +112,7 @@ def _report(session: Session, restored: Restored) -> None:
     for folder in restored.folders:
         if folder.path != folder.granted_path:
             _explain_move(folder, Path(restored.home))
-    output.note("secrets and budgets were also reset to their state at backup time")
+    output.note("secrets and budgets are as they were at the backup")
     try:
         config = session.last_config()
     except UsageError as failure:  # such as a model directory that this machine lacks

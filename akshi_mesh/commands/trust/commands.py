@@ -306,17 +306,20 @@ def confirm(
         Option("--except", metavar="NAME", help="Withdraw this first, as in peer:bob. Repeatable."),
     ] = None,
     dry_run: Annotated[bool, Option(help="Only list what is on hold, with its names.")] = False,
+    yes: Annotated[bool, Option(help="Do not ask what you have withdrawn.")] = False,
 ) -> None:
     """End the hold that follows a restore or a repair.
 
     The node may have forgotten what you have withdrawn. Until you confirm, its peers, tokens,
-    secrets and payments are on hold, and tasks that could need them wait.
+    secrets and payments are on hold, and tasks that could need them wait. At a terminal and
+    without --except, it asks what you have withdrawn.
 
     Example: akshi-node trust confirm --except peer:laptop --except token:editor
     """
     from akshi_mesh.commands import confirming
 
-    confirming.confirm(session, except_ or (), is_preview=dry_run)
+    may_ask = not (yes or session.as_json)
+    confirming.confirm(session, except_ or (), is_preview=dry_run, may_ask=may_ask)
 
 
 def _note_rules(session: Session, who: str) -> None:

@@ -260,7 +260,7 @@ def test_restore_asks_once_and_enter_keeps_the_hold(directory, monkeypatch, answ
     with Terminal("restore", str(directory / "backup"), "--home", str(node.home)) as terminal:
         terminal.see("peer:bob")
         terminal.say("yes", at="What have you withdrawn")
-        terminal.see("'yes' is not on hold")
+        terminal.see("'yes' is not in the list")
         terminal.say(answer, at="What have you withdrawn")
         while terminal.read():
             pass
