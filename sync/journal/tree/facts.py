@@ -234,7 +234,8 @@ class StoredFacts:
         branches = self.nodes.branches(signer, links)
         is_signer_below = bool(branches) or self.nodes.was_below(signer, links)
         upstream = links.upstream if links.may_upstream_destroy else None
-        destroyers = (upstream, *self.nodes.inviters(upstream)) if upstream else ()
+        former = self.state.moves.left_by(self.me)  # or a move would keep their erased copies
+        destroyers = (upstream, *self.nodes.inviters(upstream), *former) if upstream else ()
         return Sides(
             signer,
             self.me,

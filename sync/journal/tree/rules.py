@@ -213,9 +213,9 @@ class Sides:
         is_same_branch: The author is behind that same downstream.
         is_author_above: The entry is neither from this node, nor from below, nor from an equal.
         has_consent: The upstream has `eraser:NAME`, from `--allow-erase`.
-        has_limited_consent: The upstream has `destroyer:NAME`, and the signer is that node or one
-            of its inviters. An upstream can give its word for any key, so a daily limit for every
-            signer that it names would be no limit.
+        has_limited_consent: The upstream has `destroyer:NAME`, and the signer is that node, one
+            of its inviters, or an inviter that this node has moved away from. An upstream can give
+            its word for any key, so a daily limit for every signer that it names would be no limit.
     """
 
     signer: bytes

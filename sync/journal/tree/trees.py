@@ -223,11 +223,13 @@ class JournalTrees:
         else:
             UnsyncedEntries(self._db).release_relayed(journal)
         self._adoption.note_links(self._facts(journal))
-        if stored and stored[1] != consent:  # the times of destruction change
-            for (log_id,) in self._db.rows(
-                "SELECT log FROM tree_logs WHERE journal = ?", (journal,)
-            ):
-                self._hiding.revisit(log_id, 0)
+        if stored and stored[1] != consent:
+            self._revisit_timers(journal)
+
+    def _revisit_timers(self, journal: str) -> None:
+        """Decide again which hidden copies the undo time destroys."""
+        for (log_id,) in self._db.rows("SELECT log FROM tree_logs WHERE journal = ?", (journal,)):
+            self._hiding.revisit(log_id, 0)
 
     def _on_standing(self, journal: str, standing: CutsInForce) -> None:
         before = self.state(journal).standing
@@ -243,6 +245,8 @@ class JournalTrees:
             self.is_policy_stale = True
             for node in {*before.moves.done, *after.moves.done}:
                 self._adoption.note_arrival(node)
+        if before.moves.left_by(self._me) != after.moves.left_by(self._me):
+            self._revisit_timers(journal)
         self.on_cuts_changed()  # a move changes which removals are from above
 
     # --- events -----------------------------------------------------------------------------------

@@ -119,6 +119,20 @@ def test_withdrawing_the_consent_stops_the_timers(tree):
     assert tree.holding(place) == ["n1"]
 
 
+@pytest.mark.parametrize("consents", [True, False])
+def test_what_the_old_inviter_has_erased_is_destroyed_after_a_move_too(tree, consents):
+    place = tree.add(tree.n1, "patch", record="r")
+    tree.rule(tree.north, EntryErasure(place, "r"))
+    records = tree.hq.engine.trees.move_planner("notes").consent(tree.n1.id, tree.south.id)
+    tree.do(tree.hq, lambda engine: engine.allow_move("notes", records, tree.now))
+    del tree.n1.policy.peers[tree.north.id]
+    tree.n1.policy.may_upstream_destroy = consents
+    tree.invite(tree.south, tree.n1)
+    tree.settle(60)
+    tree.pass_time(UNDO_S)
+    assert ("n1" in tree.holding(place)) != consents
+
+
 def test_another_branch_destroys_nothing_although_the_upstream_passes_its_erasure_on(tree):
     tree.hq.policy.erasers.add(tree.south.id)
     tree.changed(tree.hq)
