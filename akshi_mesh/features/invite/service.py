@@ -340,7 +340,8 @@ class InviteService:
         group_id = Did.parse(group).public_key if group else b""
         secret = self.draw(INVITATION_SECRET_BYTES)
         key = invitation_key(secret).public_key
-        self.trust.store.add(key, petname=name, rights=granted, caps=scope.caps)  # a dry run
+        new_name = None if self._is_name_of_moved(name, moved) else name
+        self.trust.store.add(key, petname=new_name, rights=granted, caps=scope.caps)  # a dry run
         if not (inherit or group):  # a new own device is meant to take its predecessor's place
             self.trust.refuse_inherited_rules(name)
         self._make_room(now_ms)
@@ -371,6 +372,10 @@ class InviteService:
                 hint="add --allow journal:NAME or --read-only NAME",
             )
         return MOVES + node.hex(), tuple(journals)
+
+    def _is_name_of_moved(self, name: str | None, moved: str) -> bool:
+        holder = self.trust.store.by_petname(name) if name else None
+        return holder is not None and moved == MOVES + holder.public_key.hex()
 
     def _describe(self, invitation: Invitation, key: bytes, until_ms: int) -> NewInvitation:
         brokers = invitation.brokers

@@ -13,6 +13,7 @@ from akshi_mesh.features.journal import moves
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.records import operations as records
 from akshi_mesh.features.trust import operations as trust
+from identity.errors import IdentityError
 from identity.trust import Right
 from tests.akshi_mesh.features.files.linked_nodes import WAIT_S, nodes, until
 from tests.akshi_mesh.features.invite.world import HOUR_MS
@@ -168,6 +169,34 @@ async def test_a_used_invitation_does_not_move_a_node_again(tmp_path):
         for journal in ("stock", "catalog"):
             await has_terms(south, journal, (north, n2))
         assert "no consent" in south.node.invite.why_not(n2.key, key)
+
+
+async def test_a_moved_laptop_follows_a_handover_of_what_stayed_behind(tmp_path):
+    async def followers():
+        state = await north.node.call(journals.handover_state, ["patients"], "south")
+        return state["followers"]
+
+    async with districts(tmp_path) as (hq, north, south, n2):
+        await consent(hq, n2, south)
+        await n2.node.call(invitations.join, await invite(south), name="south", move=True)
+        await north.node.call(journals.append, "patients", "Ann")
+        await join(south, north, invite={"allow": []})
+        await north.node.call(journals.hand_over, ["patients"], "south")
+        await until(lambda: south.node.mesh.journals.peers.offered("patients").get(north.key))
+        await south.node.call(journals.accept, "patients")
+        for member in (north, south, n2):
+            await has_terms(member, "patients", (south, north), (north, n2))
+            await has_terms(member, "stock", (south, n2))
+        assert await followers() == ["n2"]
+        await consent(north, n2, south)
+
+        private = {"move": "n2", "allow": ["journal:patients"], "read_only": []}
+        with pytest.raises(IdentityError, match="belongs to"):
+            await invite(south, name="hq", **private)
+        await n2.node.call(invitations.join, await invite(south, name="n2", **private), move=True)
+        assert links(n2, "patients").upstream == south.key
+        await until(lambda: n2.key in trees(north).state("patients").departed)
+        assert await followers() == []
 
 
 async def test_a_reader_that_leaves_its_upstream_writes_only_after_taking_over(tmp_path):
