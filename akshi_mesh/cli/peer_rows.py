@@ -71,7 +71,7 @@ def describe_peer(peer: PeerInfo) -> str:
 
 def describe_backlog(peer: PeerInfo) -> str:
     """Say which entries and files have yet to cross the link, or return "" if unknown."""
-    if peer.get("cause") == "suspended":  # nothing will cross, and the last comparison is outdated
+    if peer.get("cause") == "suspended":  # nothing syncs, and the last comparison is outdated
         return ""
     entries = peer.get("entries_behind")
     parts = [f"behind by {human.plural(entries, 'entry')}"] if entries else []
@@ -127,7 +127,7 @@ def remedy_of(peer: PeerInfo) -> str:
 
 
 def print_remedies(peers: Iterable[PeerInfo], *, running: str = "") -> None:
-    """Print each remedy once with its peers, unless it is only the command that is `running`."""
+    """Print each hint once, with its peers. Skip a hint that equals the `running` command."""
     names: dict[str, list[str]] = {}
     for peer in peers:
         for remedy in filter(None, (remedy_of(peer), *gap_hints(peer))):

@@ -1,7 +1,7 @@
 """List the access that is on hold, ask what was withdrawn, and lift the hold.
 
-The exceptions are withdrawn by the ordinary operations before the hold ends. If one of them fails,
-or the command is interrupted, the node therefore stays on hold.
+The items that the owner names are withdrawn by the ordinary operations before the hold ends. So if
+a withdrawal fails, or the command is interrupted, the node stays on hold.
 """
 
 import shlex
@@ -56,8 +56,9 @@ def review_hold(
 ) -> None:
     """After a restore or a repair, list what is on hold, and lift the hold if the owner confirms.
 
-    `keeps_access` is a script's answer. It does not count if the node `was_held` for an earlier
-    event, of which the script knows nothing. The caller must not hold the home's lock.
+    `keeps_access` is `--keep-access`, with which a script confirms. It is ignored if the node
+    already `was_held` for an earlier event, which the script cannot know about. The caller must
+    not hold the home's lock.
     """
     hold_lost_database(session.home)
     hold = read_hold(session.home.hold_path)
@@ -89,7 +90,8 @@ def confirm(
 ) -> None:
     """Withdraw `exceptions`, and lift the hold. Raises UsageError before it changes anything.
 
-    Every hint names the bare command, so at a terminal that asks for the exceptions.
+    Hints show `trust confirm` without `--except`, so at a terminal the command prompts for the
+    exceptions instead of assuming that there are none.
     """
     session.require_home()
     hold_lost_database(session.home)
@@ -166,7 +168,7 @@ def _lift(session: Session, hold: AccessHold, withdrawn: Sequence[HeldAccess]) -
 
 
 def _fetch_revocations(session: Session) -> None:
-    """Ask a fleet's registrar first, because its signed removals beat the owner's answer."""
+    """Fetch the registrar's signed revocations, which apply whatever the owner has answered."""
     try:
         with output.progress("asking for the fleet's revocations"):
             why = session.call(fleet_operations.catch_up)["note"]
@@ -190,7 +192,7 @@ def _held_access(session: Session, hold: AccessHold) -> list[HeldAccess]:
 
 
 def _members(session: Session) -> Iterator[HeldAccess]:
-    """List the members of a registrar, which has nobody to ask whom it has revoked."""
+    """List the fleet's members if this node is the registrar, which cannot ask another one."""
     try:
         fleet = session.call(fleet_operations.status)
     except NotFound:
@@ -214,7 +216,7 @@ def _peers(session: Session) -> Iterator[HeldAccess]:
         if peer.approves:
             detail = "may approve requests for you"
             yield HeldAccess(f"approves:{who}", detail, partial(remove, approves=True))
-    # A grant that its holder has used is listed twice: as given, and as shown.
+    # A grant that its holder has used is listed twice: as given, and as presented.
     for grant in {grant.id: grant for grant in session.call(grant_operations.list_)}.values():
         if grant.side != "held" and grant.state == "in force":
             drop = partial(session.call, grant_operations.drop, grant.id)

@@ -132,7 +132,7 @@ class ConfigEdit:
     def write(self) -> Config:
         """Atomically replace the file, and return the new configuration.
 
-        The standing rules that rest on a permission which this edit revokes are deleted too.
+        The standing rules that depend on a permission that this edit revokes are deleted too.
 
         Raises:
             UsageError: The result is invalid, or the file was modified concurrently or is not

@@ -1,7 +1,8 @@
-"""Delete an agent's standing rules from runtime.toml along with the permissions that they rest on.
+"""Delete an agent's standing rules from runtime.toml when their permissions are revoked.
 
-Every command that saves the file passes through here (`ConfigEdit.write`), and so do a reload
-and a start, which find the permissions that the owner has removed by hand.
+A standing rule is an entry of an `allow`, `trusted` or `public` list, such as one that `approvals
+always` adds. Every command that saves the file uses this module (`ConfigEdit.write`). So do a
+reload and a start, which find the permissions that the owner has removed by hand.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -33,9 +34,9 @@ def dids_by_name(store: TrustStore) -> dict[str, str]:
 def stale_rules(
     before: Iterable[AgentSpec], after: Iterable[AgentSpec], dids: Mapping[str, str]
 ) -> list[StaleRule]:
-    """Return the rules of the agents `before` that rest on a permission which they lack `after`.
+    """Return the rules that depend on a permission that an agent has in `before`, but not `after`.
 
-    `dids` is the result of `dids_by_name`, or empty if the trust store is not at hand.
+    `dids` is the result of `dids_by_name`, or empty if the trust store is not available.
     """
     newer = {spec.name: spec for spec in after}
     changed = (old for old in before if newer.get(old.name, old) != old)
@@ -52,7 +53,7 @@ def _stale(old: AgentSpec, new: AgentSpec, dids: Mapping[str, str]) -> Iterator[
 
 
 def rules_in_force(spec: AgentSpec, dids: Mapping[str, str]) -> Iterator[StaleRule]:
-    """Yield the rules of an agent that rest on a permission which it has."""
+    """Yield the rules of an agent whose permissions it currently has."""
     from sandbox.capabilities.standing import may_apply
 
     for rule, capability in _allow_rules(spec):
@@ -84,8 +85,9 @@ def revived_rules(
 ) -> Iterator[StaleRule]:
     """Yield the rules in the file `original` for capabilities that their agents gain only now.
 
-    No page or command lists such rules. An earlier release left them behind, and so does a
-    permission that was removed by hand, until the next reload or start.
+    Such rules would silently take effect again, since no page or command lists them. They are left
+    over from an earlier release, or from a permission that was removed by hand since the last
+    reload or start.
     """
     newer = {spec.name: spec for spec in after}
     for old in before:

@@ -1,9 +1,9 @@
-"""The hold of a node as its services see it. `storage/hold.py` has the marker and the reasons.
+"""Let a node's services check and wait for its hold. `storage/hold.py` explains holds.
 
 Each kind of access is refused where it is used: peers in the transport, secrets in the broker, and
-money in the reservation. So that no task meets such a refusal, an agent that could need a held kind
-starts no task at all. Making only the call wait would not do, because the timeout of the agent's
-own HTTP client or database driver would fail the task.
+money in the reservation. To keep tasks from failing on such a refusal, an agent starts no task
+while any access that it could need is on hold. Delaying only the call is not enough, because the
+agent's own HTTP client or database driver would time out and fail the task.
 """
 
 from collections.abc import Set
@@ -22,7 +22,7 @@ _OUTSIDE: Final = frozenset({Capability.HTTP_FETCH, Capability.MCP, Capability.S
 
 
 class HoldState:
-    """Reads the marker once, and answers what has to wait.
+    """Reads the marker once, and decides which work has to wait.
 
     Attributes:
         current: The hold, or None.

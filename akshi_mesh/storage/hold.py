@@ -1,8 +1,8 @@
 """The marker file of a node that may have forgotten a revocation.
 
 A restore or a repair can bring back access that the owner has withdrawn. Until the owner confirms
-it, the node is *on hold*: it does not use the kinds of access that the marker names. The marker is
-a file of its own, because the database is what may have been lost.
+the access, the node is *on hold*: it does not use the kinds of access that the marker lists. The
+marker is a separate file, because the database itself may be lost or damaged.
 
 Only the holder of the home's lock may change the marker.
 """
@@ -62,7 +62,7 @@ UNREADABLE: Final = AccessHold(EVERYTHING, "its file node.hold is unreadable")
 def read_hold(path: Path) -> AccessHold | None:
     """Return the hold in the marker at `path`, or None if there is no marker.
 
-    A marker that is damaged, or that a newer release wrote, holds everything.
+    A marker that is damaged, or that a newer release wrote, puts everything on hold.
     """
     try:
         with path.open("rb") as file:
@@ -79,7 +79,7 @@ def read_hold(path: Path) -> AccessHold | None:
 
 
 def place_hold(path: Path, kinds: Iterable[AccessKind], why: str) -> None:
-    """Durably add `kinds` to the hold. Call this before the doubtful data can be used.
+    """Durably add `kinds` to the hold. Call this before restored or repaired data is used.
 
     Raises:
         OSError: The marker is unchanged.

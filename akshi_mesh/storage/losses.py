@@ -1,8 +1,15 @@
 """Decide what goes on hold when tables of node.db are lost.
 
-Only a table that `FORBIDS` matters, because losing any other one allows nothing new. Such a table
-holds everything, unless it is listed here. The peers in trust.json are never in doubt: that file
-is outside the database, and has its own list of revoked keys.
+Losing a row is dangerous if the row was a restriction, such as a revocation, because the revoked
+access would work again. The catalog marks such tables with `FORBIDS`. Losing any other table cannot
+undo a restriction by the owner, and needs no hold (`hold.py`).
+
+`GUARDED` maps each such table to the kind of access that it restricts, or to None if its loss needs
+no hold. A `FORBIDS` table that is missing from `GUARDED` puts everything on hold, so forgetting to
+list a new table is safe.
+
+No listed table puts the peers in trust.json on hold. That file is outside the database, and has its
+own list of revoked keys.
 """
 
 from collections.abc import Iterable
@@ -30,14 +37,14 @@ GUARDED: Final[dict[str, AccessKind | None]] = {
     "fleet_uses": AccessKind.MEMBERS,
     "revocations": AccessKind.MEMBERS,
     "revoked_strangers": AccessKind.MEMBERS,
-    # The features of these tables take a precaution that a confirmation does not undo; see
-    # `HomeHooks.on_loss`. Earlier grants end, and payments are halted until `spend resume`.
+    # These need no hold, because their features take a precaution that `trust confirm` does not
+    # undo (`HomeHooks.on_loss`): earlier grants end, and payments are halted until `spend resume`.
     "grants_withdrawn": None,
     "spend_counts": None,
     "spend_reservations": None,
     "spend_switch": None,
-    # These decide which entries and tasks are taken from peers that are trusted anyway. Peers
-    # send their signed erasures and forks again, which a hold on links would only delay.
+    # These only filter the entries and tasks of peers that are trusted anyway. Peers send their
+    # signed erasures and forks again, and a hold on links would only delay that.
     "declined_offers": None,
     "erasures": None,
     "journal_forks": None,
@@ -48,7 +55,7 @@ GUARDED: Final[dict[str, AccessKind | None]] = {
 
 
 def guarded_by(tables: Iterable[str]) -> set[AccessKind]:
-    """Return the kinds of access that may be too wide if `tables` have lost rows."""
+    """Return the kinds of access to put on hold if `tables` have lost rows."""
     kinds: set[AccessKind] = set()
     for table in tables:
         if table not in CATALOG or FORBIDS not in CATALOG[table].authority:
@@ -63,11 +70,13 @@ def guarded_by(tables: Iterable[str]) -> set[AccessKind]:
 def hold_lost_database(home: Home) -> None:
     """Put a node that has lost its database on hold, once for each loss. Raises StoreError.
 
-    The file node.lost stays until `spend resume`, so it notes that the hold has been placed.
+    The marker node.lost stays until `spend resume`, which may come after `trust confirm`. So that
+    the next start does not place the same hold again, this function writes "held" into the marker.
+    `Home.mark_database` empties the marker if the database is lost a second time.
     """
     try:
         if home.has_lost_database and not (home.lost_path.exists() and home.lost_path.read_bytes()):
-            kinds = guarded_by(CATALOG) - {AccessKind.TOKENS}  # those are gone with the database
+            kinds = guarded_by(CATALOG) - {AccessKind.TOKENS}  # tokens were in the database
             place_hold(home.hold_path, kinds, "its database was lost")
             replace_file(home.lost_path, b"held\n")
     except OSError as failure:

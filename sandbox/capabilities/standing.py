@@ -1,8 +1,8 @@
-"""Find the permissions on which an "always" rule or a waiting approval request rests.
+"""Find the permissions on which an "always" rule or a pending approval request depends.
 
-Both name a call by its scope, such as `POST https://example.org` (see `HostCall.scope`). Neither
-may outlive its permission: the rule would apply again, unasked, once the permission is granted
-anew, and the request would ask for consent to a call that the gate refuses anyway.
+Both identify a call by its scope, such as `POST https://example.org` (see `HostCall.scope`), and
+neither may outlive its permission. A leftover rule would skip approvals as soon as the permission
+is granted again. A leftover request would ask for consent to a call that the gate refuses anyway.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -43,7 +43,7 @@ def is_revoked(
     lost = grounds(before, capability, rule) - kept
     if capability == Capability.A2A:
         # The rule may name its node by a DID and the allowlist by a name, or the reverse. If a name
-        # is unknown, the rule goes, which costs one more question.
+        # is unknown, the rule counts as revoked. At worst, that causes another approval request.
         node = _node_of(rule, dids)
         return node not in {dids.get(name, name) for name in kept} and _may_be(node, lost, dids)
     return bool(lost)
@@ -73,7 +73,7 @@ def _may_be(node: str, names: Iterable[str], dids: Mapping[str, str]) -> bool:
 
 
 def grounds(agent: AgentSpec, capability: str, scope: str) -> set[str]:
-    """Return what lets `agent` make some of the calls in `scope`. It is empty if nothing does.
+    """Return the permissions that let `agent` make some of the calls in `scope`, if any.
 
     The items are folders for `filesystem`, and nodes for `a2a`. A scope of an unknown form rests
     on the capability alone.

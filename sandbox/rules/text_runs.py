@@ -1,4 +1,4 @@
-"""Drop the parts of binary data in which no secret can be, before the costly search.
+"""Drop the parts of binary data that cannot contain a secret, before the costly search.
 
 Every encoding of an ASCII secret is a run of *text bytes*, with or without further percent escapes.
 Compressed or encrypted data has hardly any long run: 2 in 5 of its bytes are text bytes, so 15 in a

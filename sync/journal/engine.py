@@ -339,7 +339,7 @@ class JournalEngine(JournalWriter):
         return self._after_trees()
 
     def allow_move(self, journal: str, consent: Sequence[MoveConsent], now: Moment) -> list[Effect]:
-        """Sign for the owner what `MovePlanner.consent` has returned."""
+        """Sign the records from `MovePlanner.consent` on the owner's behalf."""
         self._now = now
         self.trees.allow_move(journal, consent)
         return self._after_trees()
@@ -516,7 +516,9 @@ class JournalEngine(JournalWriter):
 
     def _policy_changed(self) -> list[Effect]:
         self.trees.review()
-        for link in self._sharing.links.values():  # in a handover, the downstream speaks first
+        # In a handover, the peer says that it follows this node before the owner has accepted.
+        # Its terms were ignored then, so read them again.
+        for link in self._sharing.links.values():
             self.trees.note_terms(link.peer, link.their_terms)
         return self._tell_policy()
 

@@ -100,11 +100,12 @@ class JournalPeers:
         return Backlog(entries, progress.compared_ms, unaccepted, refused)
 
     def ended(self, peer: bytes) -> list[str]:
-        """Return the journals that `peer` once synced and no longer shares, unlike this node."""
+        """Return the journals that this node still shares, but that `peer` has stopped sharing."""
         marks = self._store.differences.marks_of(peer)
         ended = {journal for journal, bits in marks.items() if Mark.ENDED in bits}
         link = self._sharing.links.get(peer) or self.former.get(peer)
-        if link and link.theirs is not None and len(link.theirs) < NAMES_MAX:  # else crowded out
+        # If the peer's list is full, a journal may be missing only because it did not fit.
+        if link and link.theirs is not None and len(link.theirs) < NAMES_MAX:
             sql = "SELECT 1 FROM journal_peers WHERE journal = ? AND peer = ?"
             missing = set(link.mine) - link.theirs
             ended |= {name for name in missing if self._store.database.value(sql, (name, peer))}

@@ -30,7 +30,7 @@ class Mark(IntFlag):
     DOWNSTREAM = 32  # the receiver is, or may become, a downstream of the sender
     ERASER = 64  # that downstream may erase whole records
     REFUSED = 128  # the sender has refused a ruling from that downstream
-    # These two are only stored with a peer's marks, and are not part of the byte.
+    # These two are only stored locally, and are not part of the byte in `Names.marks`.
     ENDED = 256  # the upstream no longer lists the journal
     CUT_OFF = 512  # the sender lists it in `Names.cut_off`
 

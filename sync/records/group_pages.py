@@ -1,8 +1,18 @@
-"""Cut the groups of a total into pages. Spec: docs/spec/queries.md §3.
+"""Paginate the groups of a `count` or `sum` query. Spec: docs/spec/queries.md §3.
 
-A node keeps nothing between two pages, so each page is computed from all matching records. That
-lets it check the earlier pages too: a cursor has a hash of all groups up to its place, with their
-totals. If the hash still fits, the pages so far are exactly what a single snapshot would give.
+The node keeps no state between two pages, so it computes all groups again for each page, and
+returns one slice of them. Records can change in between. If a record moves from a group on one page
+to a group on another, the caller would count it twice or not at all.
+
+The cursor lets the node detect that. It has three parts:
+
+- A hash of the query, so that the cursor of another query is refused.
+- A hash of all groups returned so far, with their totals.
+- The sort key of the last group, after which the next page starts.
+
+For each page, the node hashes the earlier groups again, and sets `has_changed` if the hash differs.
+The caller then starts over (`GroupCollector` in the SDK). If no page sets `has_changed`, the pages
+together equal a snapshot taken at the last page.
 """
 
 import base64
@@ -25,7 +35,7 @@ GroupTotal = tuple[list[Any], Any]
 
 @dataclass(frozen=True, slots=True)
 class GroupPaging:
-    """Selects the groups of an answer. Raises JournalError.
+    """Selects which groups a response contains. Raises JournalError.
 
     A caller that passes neither `limit` nor `after` would not notice a cursor, so it gets all
     groups or an error.
@@ -41,7 +51,7 @@ class GroupPaging:
                 raise JournalError(f"invalid {name} {number}: expected at least 1")
 
     def page(self, totals: Sequence[GroupTotal], question: object) -> dict[str, Any]:
-        """Return an answer's keys for the sorted `totals`. `question` identifies the query."""
+        """Return the response fields for the sorted `totals`. `question` identifies the query."""
         digest = _digest([question, self.min_count])
         start = 0
         has_changed = False
@@ -62,8 +72,9 @@ class GroupPaging:
         return {"groups": totals[start:end], "after": after, "has_changed": has_changed}
 
     def _end(self, totals: Sequence[GroupTotal], start: int) -> int:
+        """Return the index at which a page ends. Its first group may exceed the byte limit."""
         stop = min(len(totals), start + min(self.limit or PAGE_GROUPS_MAX, PAGE_GROUPS_MAX))
-        size_bytes = 1  # the brackets, less the comma that the last group lacks
+        size_bytes = 1  # two brackets, minus the comma that is counted for the last group
         for index in range(start, stop):
             size_bytes += len(canonical_json(totals[index]).encode()) + 1
             if size_bytes > PAGE_BYTES_MAX and index > start:
@@ -79,7 +90,7 @@ def _digest(data: object) -> str:
 
 
 def _parse_cursor(text: str, digest: str) -> tuple[object, GroupPlace]:
-    """Return the hash of the earlier groups, and the place of the last."""
+    """Return the hash of the earlier groups, and the sort key of the last one."""
     why = "it is not the `after` of a page of groups"
     with suppress(ValueError, TypeError, RecursionError):
         of_query, earlier, last = json.loads(base64.urlsafe_b64decode(text))

@@ -131,5 +131,5 @@ class Grouping:
 
 
 def place_of(values: Sequence[Any]) -> GroupPlace:
-    """Return what sorts a group as `order_by` sorts its values, and then by their exact text."""
+    """Return a group's sort key: the order of `order_by`, with ties broken by the JSON text."""
     return [(order_key(value), json.dumps(value)) for value in values]

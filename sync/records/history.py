@@ -1,4 +1,4 @@
-"""Read a record's patches in order to show them, which takes less work than to merge them."""
+"""Read a record's patches for display, which is cheaper than parsing them for a merge."""
 
 import json
 from typing import Any, Final, NamedTuple
@@ -8,7 +8,8 @@ from sync.journal.entry import Entry, wall_of
 from sync.records.index import MERGED_BYTES_MAX, RecordIndex
 from sync.records.patch import DELETED, Patch
 
-# The last column says that a merge has passed the patch, and has found none malformed.
+# The last column is true if the patch is known to be well formed: it has already been merged, and
+# its record has no malformed patch.
 _PATCHES: Final = """
 SELECT arrival, l.key, p.seq, author, e.time, data, arrival <= merged AND NOT malformed
 FROM journal_records r CROSS JOIN journal_patches p ON record = number

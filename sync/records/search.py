@@ -10,7 +10,7 @@ Amounts are stored as decimal text, and look like any other number in a table. S
 a whole: "1" finds "1.00", but not "14.10". A leading zero marks a code, which matches like text.
 
 A record does not store the type that it was imported with, so "69001" may be an amount or a postal
-code. Only its column can tell: digits alone are an amount if some text there has a fraction.
+code. The column decides: plain digits are an amount if any text in the column has a fraction.
 """
 
 import json

@@ -8,8 +8,9 @@ from sync.records.accumulator import Accumulator
 from sync.records.index import RecordIndex
 from sync.records.merge import MergedRecord
 
-STATE_BYTES_MAX: Final = 16 << 10  # the states of a whole page are decoded without a pause
-# A record without a state has one well-formed patch. Unless it has others, that was merged last.
+STATE_BYTES_MAX: Final = 16 << 10  # a whole page of states is decoded without yielding
+# A record without a stored state has exactly one well-formed patch. If it has no malformed ones,
+# that is the patch that was merged last, whose place is the last column.
 _CURRENT: Final = """
 SELECT r.id, version, state, lower(hex(l.key)) || ':' || seq
 FROM json_each(?) wanted CROSS JOIN journal_records r ON r.journal = ? AND r.id = wanted.value

@@ -556,7 +556,7 @@ def _workflows(database: Database) -> None:
 
 
 def _tree_moves(database: Database) -> None:
-    """Format 40: read again what release 0.12 took for malformed rulings, such as a move."""
+    """Format 40: parse again the rulings that release 0.12 stored as malformed, such as moves."""
     if _columns(database, "tree_rulings"):
         malformed = "FROM tree_rulings WHERE kind = 'malformed'"
         database.execute(

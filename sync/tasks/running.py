@@ -212,7 +212,8 @@ class RunningTasks:
         """From the next start, pause each arriving task that a peer sent before `restored_ms`."""
         with self._db.transaction():
             self._db.execute("REPLACE INTO tasks_restores VALUES (?)", (restored_ms,))
-            self._db.execute(  # only the latest counts, and the one before it after an undo
+            # Only the latest row applies. Keep the previous one for `undo_hold_sent_before`.
+            self._db.execute(
                 "DELETE FROM tasks_restores WHERE restored_ms NOT IN"
                 " (SELECT restored_ms FROM tasks_restores ORDER BY 1 DESC LIMIT 2)"
             )

@@ -433,7 +433,7 @@ def _file_of(file: dict[str, Any], default_name: str) -> IncomingFile:
 
 
 async def _set_up(node: NodeContext, row: ChannelRow, token: str) -> ChannelRow:
-    if node.hold.holds(AccessKind.SECRETS):  # `_connect` would wait without a word
+    if node.hold.holds(AccessKind.SECRETS):  # `_connect` would wait silently
         raise BadRequest("this node is on hold, and uses no secrets", hint=CONFIRM)
     hint = "copy the whole token from your chat with @BotFather"
     if not TOKEN.fullmatch(token):

@@ -1,4 +1,4 @@
-"""What `join` says about an invitation's journals. Each fact is said once, for all of them."""
+"""Print the notes of `join` about an invitation's journals, each once for all journals."""
 
 from collections.abc import Sequence
 

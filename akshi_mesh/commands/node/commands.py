@@ -571,7 +571,8 @@ def _finish_fsck(
             from akshi_mesh.storage.hold import AccessKind, read_hold
 
             hold = read_hold(session.home.hold_path)
-            is_restored = hold is not None and AccessKind.PEERS in hold.kinds  # no repair does that
+            # A repair never puts peers on hold, so such a hold is from an earlier restore.
+            is_restored = hold is not None and AccessKind.PEERS in hold.kinds
             review_hold(session, keeps_access=keeps_access, was_held=is_restored)
     if not (repair or recover):
         for aside in sorted(session.home.path.glob("node.db.damaged-*[0-9]")):

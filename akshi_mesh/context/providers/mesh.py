@@ -170,16 +170,19 @@ class FilesProvider(Protocol):
 
 
 class MoveProvider(Protocol):
-    """The steps of a move in a tree that `invite` and `join` take. A check raises Denied."""
+    """What `invite` and `join` need to move a node in a tree. A failed check raises Denied."""
 
     def find(self, who: str) -> bytes:
         """Return the key of the node with this name, path or DID, or raise NotFound."""
 
     async def wait_for_consent(self, who: str, journals: Sequence[str]) -> None:
-        """Give the consent to a move here a few seconds to arrive."""
+        """Wait a few seconds at most for the consent that lets `who` move to this node."""
 
     def check_arrival(self, node: bytes, may_write: Mapping[str, bool]) -> list[str]:
-        """Return the journals in which `node` moves here, if it gets those in `may_write`."""
+        """Check that `node` may move to this node, and return the journals in which it moves.
+
+        `may_write` maps each journal of the invitation to whether the node could write to it.
+        """
 
     def check_departure(self, new: bytes, journals: Sequence[str]) -> None:
         """Check that this node may follow `new` in `journals`."""

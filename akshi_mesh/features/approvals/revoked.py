@@ -1,4 +1,4 @@
-"""Find the open approval requests whose calls their agents or senders may no longer make."""
+"""Find the open approval requests for calls that are no longer permitted."""
 
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -44,10 +44,10 @@ def is_revoked(node: NodeContext, views: ApprovalViews, approval: Approval) -> b
 
 
 def _parties_of(node: NodeContext, approval: Approval) -> list[Permissions]:
-    """Return the current permissions of those who sent the request's task.
+    """Return the current permissions of the senders of the request's task.
 
     A party that has lost all access is left out. Its tasks are cancelled anyway, or else they wait
-    for the renewal of its membership, after which the request is still good.
+    for the renewal of its membership, after which the request is still valid.
     """
     task = node.tasks.received.get(approval.task_id)
     if task is None or node.ports.permissions is None:
@@ -66,11 +66,11 @@ def _parties_of(node: NodeContext, approval: Approval) -> list[Permissions]:
 
 
 def _use_of(info: ApprovalInfo, approval: Approval) -> Use:
-    """Rebuild `HostCall.use` for a request. In doubt, permission for any target is enough."""
+    """Rebuild `HostCall.use` for a request. If the target is unclear, any target matches."""
     capability = approval.subject.capability
     target = approval.target
     if capability is Capability.HTTP_FETCH:
-        with suppress(Denied, MalformedInput):  # the request is cut, or is for a bucket
+        with suppress(Denied, MalformedInput):  # the request is truncated, or is for a bucket
             method = scope_of(info).partition(" ")[0]
             return Use(capability, url=Url.parse(target), method=method)
         return Use(capability, is_any=True)
@@ -82,7 +82,7 @@ def _use_of(info: ApprovalInfo, approval: Approval) -> Use:
 def has_lost_permission(info: ApprovalInfo, agent: AgentSpec, *, resolve: Resolve) -> bool:
     """Return whether the settings `agent` certainly refuse the call of a local request.
 
-    In doubt the request stays, since the gate checks the call again after an approval.
+    If that is unclear, return False, because the gate checks the call again after an approval.
     """
     capability = info["capability"]
     if info["price"] and agent.spend is None and not agent.world:  # else an assistant may pay

@@ -607,7 +607,7 @@ def build(
         for notify in node.client_removed:
             notify(client)
 
-    if node.hold.current is UNREADABLE:  # it cannot say whether the tokens were kept
+    if node.hold.current is UNREADABLE:  # the marker may have had tokens on hold
         suspend_tokens(node.database)
     service = ClientService(
         node.database,

@@ -1,9 +1,10 @@
 """Give a restored device the group's current records, from the device that restores it.
 
-The copy may predate a removal, and the removed device may be the first to connect. So the restore
-leaves the records in a file, and the node applies them before it listens. They are not merged
-into security/devices.cbor at once, because the node must hear them *from* that device: it then
-acts on each removal as usual, and that device becomes the informant (`informants.py`).
+The restored copy may predate the removal of a device, and that device may be the first to connect.
+So the restore leaves the current records in security/handover.cbor, and the node applies them
+before it listens. The restore does not merge them into security/devices.cbor, because the node must
+process them as if the restoring device had sent them. The node then acts on each removal as usual,
+and the restoring device becomes the informant (`informants.py`).
 """
 
 from collections.abc import Iterable
@@ -37,7 +38,10 @@ class RosterHandover(Record):
 
 
 def hand_over(restored: Home, local_homes: Iterable[Home]) -> list[str]:
-    """Leave the records of the first other member in `restored`. Name the devices that are out."""
+    """Copy the group's records into `restored`, from the first other member among `local_homes`.
+
+    Return the names of the devices that have ceased to be members since the copy was made.
+    """
     old = _state(restored)
     if old.group is None:
         return []

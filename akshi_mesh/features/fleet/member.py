@@ -27,7 +27,7 @@ from identity.trust import is_petname
 
 JOIN_TIMEOUT_S: Final = 20.0  # in a script, the broker and the registrar may still be starting
 LEAVE_TIMEOUT_S: Final = 5.0
-CATCH_UP_S: Final = 60.0  # a fleet must not stay down because its registrar is
+CATCH_UP_S: Final = 60.0  # an offline registrar must not keep a member on hold forever
 PAGES_MAX: Final = 1_024
 
 

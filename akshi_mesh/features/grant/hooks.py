@@ -24,8 +24,9 @@ def withdraw(node: StoppedNode, key: bytes) -> bool:
 def refuse_unlisted(database: Database) -> None:
     """Refuse the grants that this node has signed, but that `database` does not list.
 
-    A grant proves itself, so one that was made and withdrawn after a backup would work again, and
-    the owner could not even see it. The rule lasts until all such grants have expired.
+    A grant is verified by its signatures alone. So a grant that was issued and withdrawn after a
+    backup would work again after a restore, and would not even be listed for the owner. The refusal
+    lasts until all such grants have expired.
     """
     from akshi_mesh.features.grant.service import TABLES, UNLISTED
     from akshi_mesh.process.machine_clock import wall_ms

@@ -49,7 +49,8 @@ CREATE TABLE IF NOT EXISTS grants_withdrawn (
 ) STRICT, WITHOUT ROWID
 """
 TABLES = (_GRANTS, _WITHDRAWN)
-# While this ID is withdrawn, so is each grant that is not stored as given; see `hooks.py`.
+# A placeholder ID in `grants_withdrawn`. While its row exists, a grant is refused unless the
+# database lists it as given by this node. See `refuse_unlisted` in `hooks.py`.
 UNLISTED: Final = b""
 SIDE_MAX: Final = 1_024  # grants per side; more are refused until one expires
 SHARE_MAX: Final = 64  # presented grants per original holder, who can create keys for free

@@ -73,7 +73,7 @@ class ModelNeeds:
             yield found[0]
 
     def access(self) -> set[AccessKind]:
-        """Return the kinds of access that any model needs, because a prompt may name any."""
+        """Return the kinds of access of all models together, since a prompt can choose any."""
         needed = set()
         for state in self.router.states.values():
             route = state.spec

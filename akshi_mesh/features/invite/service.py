@@ -521,7 +521,7 @@ class InviteService:
         return [right for right in exact if right in shared or right.glob in new], new
 
     def _withdraw_consent(self, peer: bytes, journals: Sequence[Right]) -> None:
-        """Apply `--keep-erased` to an earlier join, whose output told the owner of that option."""
+        """Revoke `destroyer:NAME` when the owner repeats a join with `--keep-erased`."""
         for right in journals:
             if self.trust.covers(peer, "destroyer", right.glob):
                 self.trust.remove_right(str(Did(peer)), f"destroyer:{right.glob}")

@@ -64,8 +64,9 @@ def give_right(trust: TrustedNodes, peer: bytes, right: Right) -> None:
 def is_handed_over(trust: TrustedNodes, engine: JournalEngine, journal: str, peer: bytes) -> bool:
     """Return whether a connected `peer` asks this node to become its upstream in `journal`.
 
-    A former downstream still sends that mark after `journal unshare`, and offers nothing by it.
-    Nor does a reader, which a handover would turn into a writer.
+    The request is `Mark.UPSTREAM`, but every downstream sends that mark, even after `journal
+    unshare`. So the mark is ignored from a current or former downstream. It is also ignored from a
+    reader, which a handover would turn into a writer.
     """
     link = engine.sharing.links.get(peer)
     if link is None or Mark.UPSTREAM not in link.their_terms.marks_of(journal):

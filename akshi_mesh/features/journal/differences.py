@@ -109,7 +109,7 @@ class DifferenceReports:
 
         def with_removals(advice: Advice) -> Advice:
             journal, node = advice.difference.author
-            if is_handed_over(self.trust, self.engine, journal, peer):  # one command ends them all
+            if is_handed_over(self.trust, self.engine, journal, peer):  # `accept` fixes every gap
                 return Advice(advice.difference, Remedy.ACCEPT_ALL_WRITERS)
             if advice.difference.there.hidden and (signer := removers(journal).get(node)):
                 return Advice(advice.difference, Remedy.APPLY_ERASURES_OF_OTHERS, signer)
@@ -288,7 +288,7 @@ class DifferenceReports:
         on_peer = run_on(self.name_of(group.peer))
         lasting = ""
         if group.remedy is Remedy.REFETCH and node not in (group.peer, self.engine.erasures.me):
-            # A refetch is for one time, so the gap returns whenever the author writes there.
+            # A refetch happens once, so the gap returns whenever the author writes to the peer.
             lasting = (
                 f"to keep {self.name_of(node)} from writing more, {on_peer} "
                 f"akshi-node journal unshare {journal} --with {author}; "

@@ -1,8 +1,17 @@
 """Hand journals over to another node, which becomes their top. Spec: docs/spec/trees.md §1.
 
-A handover makes an ordinary tree link, except that the lower node offers it. So the usual rules
-bring the entries of all writers, and let the new top adopt what was undone or erased. The old top
-also gets `eraser:NAME`, because its erasures of whole records would otherwise be refused.
+A handover creates an ordinary tree link, except that the lower node offers it:
+
+1. On the old top, `offer` makes the peer the upstream of each journal, and shares the journal.
+2. The peer's owner runs `journal accept`. The peer recognizes the offer (`is_handed_over` in
+   `accepting.py`), and makes the old top its downstream (`_take_over` in `sharing.py`).
+3. The journals sync by the usual rules of a tree. The new top receives the entries of all writers,
+   and adopts the old top's removals and erasures. It gives the old top `eraser:NAME`, because it
+   would otherwise refuse the erasures of whole records.
+4. `journal hand-over` polls `state` until the new top has everything.
+
+The owner may then switch the old top off, so whatever the new top has not confirmed counts as
+missing.
 """
 
 from collections.abc import Iterator, Sequence
@@ -32,13 +41,13 @@ if TYPE_CHECKING:
 
 ANSWER_S: Final = 2.0  # how long one call waits for the peers
 CHECK_S: Final = 0.1
-TAKES_OVER_SINCE: Final = "0.13"  # before, `accept` would only make the two nodes equals
+TAKES_OVER_SINCE: Final = "0.13"  # in older releases, `accept` only makes the two nodes equals
 _FETCHES_ALL: Final = 1  # a bit of a peer's mode in docs/spec/files.md
 
 
 @dataclass(eq=False, repr=False)
 class JournalHandover:
-    """Serves the old top. `accepting.py` has the other side."""
+    """The old top's side of a handover."""
 
     sharing: JournalSharing
 
@@ -48,7 +57,7 @@ class JournalHandover:
         self._engine = self._mesh.journals
 
     def offer(self, journals: Sequence[str], who: str) -> None:
-        """Check all `journals`, and only then offer any."""
+        """Offer `journals` to the peer `who`. All are checked before the first is offered."""
         peer = self._find(journals, who)
         release = self._mesh.support.release_of(peer)
         if release is not None and is_before(release, TAKES_OVER_SINCE):
@@ -63,13 +72,14 @@ class JournalHandover:
             is_invited = peer in self._trust.store.downstreams_of(journal)
             if is_invited or self._engine.trees.is_below(journal, peer):
                 raise Denied(f"could not hand over {journal!r}: {who} is below this node in it")
-            # The new top would show those edits, and know nothing of the removal.
+            # A writer was removed from other journals, and the owner has yet to decide about its
+            # edits in this one. The new top would show those edits without any warning.
             for notice in removal_notices(self.sharing.database, self._trust.store, journal):
                 raise Denied(f"could not hand over: {notice['text']}", hint=notice["hint"])
             self.sharing.check_sharing(journal, who)
         for journal in journals:
             if self._trust.store.upstream_of(journal) != peer:
-                # First, or a quick `accept` would see an offer between equals.
+                # This must precede `share`, or a quick `accept` would see an offer between equals.
                 give_right(self._trust, peer, Right("upstream", journal))
             self.sharing.share(journal, str(Did(peer)), leads=False)
 
@@ -81,6 +91,7 @@ class JournalHandover:
         return self._trust.find(who)
 
     async def state(self, journals: Sequence[str], who: str) -> HandoverState:
+        """Compare `journals` with the new top and the writers, waiting up to `ANSWER_S`."""
         peer = self._find(journals, who)
         writers = {
             node
@@ -120,6 +131,7 @@ class JournalHandover:
         }
 
     def _is_taken(self, journal: str, peer: bytes) -> bool:
+        """Return whether `peer` is connected, and has accepted the handover of `journal`."""
         link = self._engine.sharing.links.get(peer)
         if link is None or self._engine.trees.links(journal).upstream != peer:
             return False
@@ -137,7 +149,8 @@ class JournalHandover:
             shared = engine.peers.shared_with(writer).intersection(journals)
             if not all(engine.peers.is_level(writer, journal) for journal in shared):
                 yield f"this node is still syncing with {self._name(writer)}"
-        # Equal digests leave out refused authors and withheld entries, which the tally covers.
+        # Equal digests are not enough, because they omit refused authors and withheld entries.
+        # The tally (docs/spec/tallies.md) includes those.
         verdict = engine.tallies.verdict(peer)
         is_compared = verdict is TallyVerdict.SAME or (
             verdict is TallyVerdict.DIFFERENT and link.tally.is_explained

@@ -1,7 +1,12 @@
 """Move a node to another inviter: the consent, the new inviter's checks, and the node's own part.
 
 The engine decides what is allowed in one journal (`sync/journal/tree/move_plans.py`). This module
-finds the nodes and their journals, words the refusals, and edits the moving node's trust file.
+finds the nodes and their journals, turns refusals into errors, and edits the moving node's trust
+file. Each of the three commands of a move runs on a different node:
+
+    trust move      the old inviter, or a node above both     `allow`
+    invite --move   the new inviter                           `wait_for_consent`, `check_arrival`
+    join --move     the moving node                           `check_departure`, `depart`
 """
 
 import shlex
@@ -44,7 +49,7 @@ class NodeMover:
         return self._mesh.me if who == "self" else find_in_trees(self.journals, who)
 
     def allow(self, who: str, to: str) -> AllowedMove:
-        """Sign the consent in each journal whose tree has both nodes, or else in none."""
+        """Sign a consent in each journal whose tree has both nodes. One refusal prevents all."""
         node = self.find(who)
         new = self.find(to)
         planners = {
@@ -89,12 +94,14 @@ class NodeMover:
         return moving
 
     def _led_by_others(self, node: bytes, journals: Iterable[str]) -> list[str]:
+        """Return the `journals` in which `node` has an inviter other than this node."""
         inviter_of = self._trees.view.inviter_of
         return [name for name in journals if inviter_of(name, node) not in (None, self._mesh.me)]
 
     def check_departure(self, new: bytes, journals: Sequence[str]) -> None:
         for journal in journals:
-            # Otherwise an invitation could name a private journal, and so get its entries.
+            # The new inviter must already be in the journal's tree. Otherwise it could name a
+            # private journal in its invitation, and receive that journal's entries.
             if not self._trees.move_planner(journal).is_in_tree(new):
                 raise Denied(
                     f"could not move: this node does not know {Did(new)} in {journal!r}",

@@ -40,7 +40,7 @@ class TreePositions:
         """Return whether `journal share` would newly offer to be the upstream of `peer`."""
         store = self.trust.store
         has_position = peer in (store.upstream_of(journal), *store.downstreams_of(journal))
-        # After a handover, the old top is below this node although it was not invited by it.
+        # After a handover, the old top is below this node without ever having been invited.
         was_below = self.mesh.journals.trees.view.inviter_of(journal, peer) == self.mesh.me
         return (was_below or self.side_of(peer) == "below") and not has_position
 

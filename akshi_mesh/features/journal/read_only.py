@@ -5,7 +5,8 @@ A peer marks each journal in which it refuses this node's entries, and the engin
 this node's owner accepted the journal as read-only: otherwise a stolen hub could stop its stations
 from recording. An upstream's mark also stops patches and erasures, whenever it was set.
 
-What the owner accepted from an upstream outlasts that link, so that leaving a tree makes no writer.
+A journal that the owner accepted as read-only from an upstream stays read-only after that link
+ends. Otherwise a reader could become a writer by leaving the tree.
 """
 
 import shlex
@@ -72,7 +73,7 @@ class ReadOnlyJournals:
         if above := self.mesh.journals.trees.read_only_from(journal):
             raise self._refusal(f"could not write to {journal!r}", journal, above)
         if not table.peers_marking(journal, Mark.READ_ONLY):
-            return  # every write asks, and almost all of them end here
+            return  # the fast path, which almost every write takes
         upstream = self._marking_upstream(journal)
         sharers = upstream or self.sharers(journal)
         if (upstream and is_patch) or not table.accepted_read_only(journal).isdisjoint(sharers):

@@ -95,8 +95,9 @@ class WriterRemover:
         after: int | EntryPlace = after_ms or 0
         if entry is not None:
             after = await self.journals.ask(partial(_find_entry, names, node, entry))
-        # With the time that `status` prints, leave the journals alone in which that removal is in
-        # force. A new cut would drop what the request keeps, and outlive a stolen requester.
+        # If the owner passes the time that `status` prints, skip the journals in which a node above
+        # has already removed the key at that time. A new cut there would drop entries that the
+        # request keeps, and would stay in force even if the requester turns out to be stolen.
         done = {
             found.journal
             for found in self._trees.from_above()
@@ -116,8 +117,8 @@ class WriterRemover:
     def _last_kept(self, journals: set[str], node: bytes, dated_ms: int) -> EntryPlace | None:
         """Return the entry that a node above has given as the last honest one, if it gave any.
 
-        Its request only has that entry's date. As a time of arrival, that date would also undo the
-        honest work that was written offline before it.
+        That node's request only carries the entry's date. Treating the date as an arrival time
+        would also undo honest work that was written offline earlier, but arrived later.
         """
         store = self._engine.store
         for journal in sorted(journals):

@@ -286,7 +286,8 @@ class JournalSharing:
             above = self.trust.name_of(upstream)
             raise Denied(f"could not take {journal!r} over from {name}: it follows {above} here")
         self.check_sharing(journal, str(Did(peer)))
-        for act in ("downstream", "eraser"):  # first, so that no ruling arrives as an equal's
+        # These must precede `share`, or the peer's first rulings would be judged as an equal's.
+        for act in ("downstream", "eraser"):
             give_right(self.trust, peer, Right(act, journal))
         shared = self.share(journal, str(Did(peer)), leads=False)
         note = (

@@ -1,7 +1,17 @@
 """Suspend an invitee that a node above has removed, and ask the owner about its other journals.
 
-A removal only concerns the journals of its signer, but it tells this node that the key is stolen.
-The trust file records that, so it holds before any link opens, and on a stopped node.
+Suppose that the headquarters removes a depot's stolen laptop. That removal only applies to the
+journals that the headquarters shares, so the thief could go on writing to the depot's private
+journals. But the removal tells the depot that the key is stolen. The depot records it in one of
+three states (`RemovalState`), and notifies its owner of the first two:
+
+- SUSPENDED: the key was only trusted as an invitee in that tree, so it loses all access here.
+- REPORTED: the key is trusted for another reason, such as being an own device, and keeps access.
+- DECIDED: the owner has removed or reinstated the key.
+
+The state is in the trust file, so that it applies before any link opens, and on a stopped node.
+It is deleted when the removal stops counting, as when its signer turns out to be stolen too.
+
 Spec: docs/spec/trees.md §5.1.
 """
 
@@ -35,7 +45,10 @@ RETRY_S: Final = 1.0  # while the trust file cannot be written
 
 @dataclass(eq=False, repr=False)
 class Suspensions:
-    """Keeps the trust file in step with the trees. `announce` takes a name and a sentence."""
+    """Copies the removals from the trees into the trust file.
+
+    `announce` notifies the owner. It takes the peer's name and a sentence.
+    """
 
     engine: JournalEngine
     trust: TrustedNodes
@@ -49,7 +62,11 @@ class Suspensions:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Act on each change, outside the engine's transaction, which may still roll back."""
+        """Call `update` after each change of the trees.
+
+        This is a separate task because `changed` is signaled inside the engine's transaction,
+        which may still roll back.
+        """
         task_status.started()
         while True:
             await self.changed.wait()
@@ -83,9 +100,10 @@ class Suspensions:
         return True
 
     def _is_lost(self, removal: UpstreamRemoval) -> bool:
-        """Return whether the ruling is missing, and nothing here says that it has ceased to count.
+        """Return whether the ruling of `removal` is gone, although no cut has invalidated it.
 
-        It can go missing in a power cut, or with its journal. Neither must readmit a thief.
+        A ruling can be lost in a power failure, or be deleted with its journal. Neither may
+        readmit a thief, so `update` keeps such a removal.
         """
         place = EntryPlace.parse(removal.ruling)
         standings = (self.engine.trees.state(journal).standing for journal in removal.journals)
@@ -101,8 +119,8 @@ class Suspensions:
     def _removal_of(self, key: bytes, rulings: Sequence[RemovalFromAbove]) -> UpstreamRemoval:
         latest = max(rulings, key=lambda ruling: (ruling.time, ruling.place))
         before = self.trust.store.removals.get(key)
-        # One command signs a ruling in each journal, and these may arrive days apart. So what the
-        # owner has decided about is a signer and a time, and not a single ruling.
+        # One command signs a ruling in each journal, and these may arrive days apart. The owner
+        # should decide only once, so a decision covers all rulings with the same signer and time.
         is_same = before and (before.by, before.after_ms) == (latest.signer, latest.after_ms)
         if before and is_same and before.state is RemovalState.DECIDED:
             state = RemovalState.DECIDED
@@ -114,7 +132,7 @@ class Suspensions:
         return UpstreamRemoval(latest.signer, latest.after_ms, str(latest.place), journals, state)
 
     def _suspends(self, ruling: RemovalFromAbove) -> bool:
-        """Return whether this node trusts the key only because it invited it into that tree."""
+        """Return whether the removed key is only trusted as an invitee in the ruling's journal."""
         entry = self.trust.store.get(ruling.node)
         if entry is None or entry.approves or self._is_member(ruling.node):
             return False
@@ -152,7 +170,7 @@ class Suspensions:
 
 
 def _time_text(time_ms: int | None, now_ms: int) -> str:
-    """Return exactly this time as `--undo-after` takes it, or a placeholder if it is unusable."""
+    """Format the exact time for `--undo-after`. Return "TIME" if it is missing or in the future."""
     if time_ms is None or time_ms > now_ms:
         return "TIME"
     point = datetime.datetime.fromtimestamp(time_ms // 1000, datetime.UTC).astimezone()

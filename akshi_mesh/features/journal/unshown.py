@@ -77,7 +77,7 @@ def stopped_notices(
     notices = _notices(list(filter(is_current, differences)), name_of)
     if journal in table.own_writers_only() and trust().store.upstream_of(journal):
         notices.insert(0, _partial_notice(journal))
-    if table.peers_marking(journal, CUT_OFF_MARKS):  # or else the trust file need not be read
+    if table.peers_marking(journal, CUT_OFF_MARKS):  # avoids reading the trust file in most cases
         notices[:0] = cut_off_notices(table, journal, trust().store.upstream_of(journal), name_of)
     return notices
 

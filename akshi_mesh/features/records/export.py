@@ -108,7 +108,7 @@ class RecordExport:
     _columns: dict[str, set[CellType]] = field(default_factory=dict, init=False)
     _spaced: set[str] = field(default_factory=set, init=False)  # an import would trim their text
     _with_points: set[str] = field(default_factory=set, init=False)  # some text has a point
-    _needs_mark: bool = field(default=False, init=False)  # a decimal was written like thousands
+    _needs_mark: bool = field(default=False, init=False)  # a decimal looks like 1,200
     _id_column: str = field(default="id", init=False)
     _losses: Counter[str] = field(default_factory=Counter, init=False)
 

@@ -31,7 +31,7 @@ _CURSOR: Final = re.compile(r"([0-9]{1,18}):([0-9]{0,18})")
 async def histories_page(
     records: RecordService, caller: Caller, journal: str, after: str | None
 ) -> HistoriesPage:
-    """Return the next page, as `caller` is shown it."""
+    """Return the next page, redacted for `caller`."""
     behind = await records.journals.fetch_from_keepers(journal) if after is None else []
     rows, within = await _next_records(records, journal, after)
     page = await records.full_disk.read(partial(_read, caller, journal, rows, within))
@@ -84,7 +84,7 @@ async def _next_records(
 async def _read(
     caller: Caller, journal: str, rows: list[tuple[int, str]], within: int, source: RecordService
 ) -> HistoriesPage:
-    """Read the histories that fit on a page. No checkpoint, and so no erasure, comes between."""
+    """Read the histories that fit on a page. No erasure can run between two of them."""
     index = source.index(journal)
     valid_ids = [record_id for _, record_id in rows[:RECORDS_MAX] if is_id(record_id)]
     await source.drive(journal, index.refresh(valid_ids))

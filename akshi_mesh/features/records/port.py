@@ -182,7 +182,8 @@ class RecordAdapter:
     ) -> Collection[str]:
         """Note the reads of the records that still have their listed version, and return the IDs.
 
-        A page passes a checkpoint after it was read, so the other records must be read again.
+        Other tasks can run after a page was read, so its records may have changed. The caller must
+        read again each record whose ID is not returned.
         """
         unchanged = {
             record_id: sources

@@ -48,7 +48,8 @@ class TaskQuery:
         self.reads.note_journal(self.context.task.id, call.journal)
         self.reads.warn(self.context, notes_to_show(total))
         answer = {key: value for key, value in total.items() if key in ("count", "sum", "groups")}
-        # Replay reads a long answer again and compares it, so a single page has no further keys.
+        # A replay recomputes a long result and compares it with the first run's. Omit the paging
+        # keys if they are empty, so that a result of one page is the same as without paging.
         answer |= {key: total[key] for key in ("after", "has_changed") if total.get(key)}
         return answer | {"matches": total["count"]}
 

@@ -302,7 +302,7 @@ class RunTracker:
     def disown(self, schedule: str) -> None:
         """Detach the open runs from a removed schedule, in the caller's transaction.
 
-        They still deliver their results, but a new schedule of that name learns nothing of them.
+        They still deliver their results, but do not affect a new schedule of the same name.
         """
         sql = "UPDATE schedule_runs SET schedule = '' WHERE schedule = ?"
         self.database.execute(sql, (schedule,))

@@ -316,7 +316,8 @@ class TrustEffects:
         if not is_final:
             self._suspended.add(key)
         elif self.trust.store.get(key) and self.trust.store.is_suspended(key):
-            is_final = False  # the owner may lift it, so its waiting tasks and its results stay
+            # The owner may reinstate the key, so keep its waiting tasks and its results.
+            is_final = False
         self._do(partial(self.mesh.handle_task_event, TrustLost(key, is_final)))
 
     def _accept_forks(self, before: TrustStore, after: TrustStore) -> None:

@@ -4,8 +4,8 @@ Each member is a row that is loaded on demand. Members therefore cost nothing un
 and nothing iterates over all of them. A row is kept after its membership expires, to provide a name
 for old tasks and journal entries.
 
-Each revocation list also has a copy beside the trust file. That file admits a whole fleet, so the
-loss of the database would otherwise admit its revoked members again.
+A copy of each revocation list is stored beside the trust file. The trust file admits a whole fleet,
+so without the copy, losing the database would readmit the fleet's revoked members.
 """
 
 import hashlib

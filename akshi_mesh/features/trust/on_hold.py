@@ -36,7 +36,8 @@ async def _resume_when_lifted(
     hold = node.hold.current
     assert hold is not None, "only the API can lift it, and that starts later"
     log.warning("node.on_hold", why=hold.why, hint=CONFIRM)
-    # A destination that needs a secret gets this after the hold, so it must still be true then.
+    # If sending a notification needs a secret, it is only sent after the hold has ended. The
+    # wording must still be true then.
     notice = (
         f"this node was put on hold, because {hold.why}; unless you have done so, run: {CONFIRM}"
     )

@@ -140,7 +140,8 @@ class PeerPolicy:
         entry = self._trust.store.get(node)  # a reader must not become a writer on expiry
         return (
             self._is_revoked(node)
-            # Where the key is removed, its cut decides, and what that keeps must still arrive.
+            # In a journal from which the key is removed, the cut decides which entries count.
+            # The entries that the cut keeps must still be accepted.
             or (self._trust.store.is_suspended(node) and not self._is_removed(journal, node))
             or (entry is not None and Right("reader", journal) in entry.rights)
             or self._has_permission(node, "reader", journal)

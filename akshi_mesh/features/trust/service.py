@@ -573,7 +573,8 @@ def build(node: NodeContext, grants: Grants, *, withdraw: Callable[[bytes], bool
     service.reserve = node.reserve
     service.lift_hold = partial(_lift_hold, node)
     service.members = _book(node, service, network=lambda: node.network)
-    if not node.hold.holds(AccessKind.PEERS):  # that shuts the links, and ends no member's task
+    # A hold on all peers closes the links instead, which does not end any member's task.
+    if not node.hold.holds(AccessKind.PEERS):
         service.members.is_held = partial(node.hold.holds, AccessKind.MEMBERS)
     service.before_write(partial(_withdraw_of_removed, node, grants.withdraw_key))
     service.before_write(noting(node.audit))

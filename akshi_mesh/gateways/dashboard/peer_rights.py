@@ -17,7 +17,7 @@ _EXTRAS: Final = {
 
 
 class PeerRight(NamedTuple):
-    """One line. Revoking the permission `text` also ends all else that `words` names."""
+    """A row of the list. Revoking the permission `text` revokes all that `words` describes."""
 
     text: str
     words: str

@@ -1,7 +1,7 @@
-"""Say in the owner's words what an unfinished task is doing, or waiting for.
+"""Describe in plain language what an unfinished task is doing, or waiting for.
 
-The node gives that as text (`features/task/why.py`), in the terms of its own machinery: a task is
-"parked", and the owner is "an operator".
+The node's own explanation (`features/task/why.py`) uses technical terms: a task is "parked", and
+the owner is "an operator". This module rewords that text for the dashboard.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""Say in the owner's words what a node on hold does not do."""
+"""Describe in plain language what a node on hold does not do."""
 
 from typing import Final
 

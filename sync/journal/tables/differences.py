@@ -123,7 +123,10 @@ class DifferenceTable:
                 self.forget_read_only(peer, journal)
 
     def keep_marks(self, peer: bytes, marks: Mapping[str, Mark]) -> None:
-        """Store the bytes of `Names.marks`. A reader stays one while its share is ended."""
+        """Store the bytes of `Names.marks`, and preserve the `CUT_OFF_MARKS`.
+
+        A journal whose share has ended keeps all its old marks, so that it stays read-only.
+        """
         merged = dict(marks)
         for journal, bits in self.marks_of(peer).items():
             if Mark.ENDED in bits:

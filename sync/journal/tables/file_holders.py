@@ -139,7 +139,10 @@ def undelivered_files(
 
 
 def files_not_held_by(database: SqlConnection, journal: str, peer: bytes) -> tuple[int, int]:
-    """Count the files that `peer` lacks: those held here, and others not acknowledged as lost."""
+    """Return how many of the files that `peer` lacks are stored here, and how many are not.
+
+    The second number leaves out the files whose loss the owner has acknowledged.
+    """
     sql = (
         "SELECT count(sponsor), count(*) - count(sponsor) FROM journal_files f WHERE journal = ?"
         f" AND {IS_SHOWN} AND NOT {HELD_BY}"

@@ -114,7 +114,7 @@ class Adoption:
             (facts.journal, log_id, start, end),
         ):
             self._claim(facts.journal, peer, Apply(log_id, max(first, start), min(stop, end)))
-        if signer in facts.state.moves.allowed:  # it may have named its new upstream
+        if signer in facts.state.moves.allowed:  # the signer may have named its new upstream
             self.on_moves(facts.journal)
         return end < size
 

@@ -1,8 +1,9 @@
 """Know whether this node's branch is cut off from the top of a tree. Spec: trees.md §1.
 
-A node sees that its upstream has ended a share, because the journal is missing from its `Names`.
-The nodes below it still sync with it and would notice nothing, so it tells them, and they tell
-theirs. Both facts are stored among the upstream's marks, so they are also known while it is away.
+A node sees that its upstream has ended a share, because the journal is missing from the upstream's
+`Names` message. The nodes further down still sync with their own upstreams and would notice
+nothing, so each node passes the news down in `Names.cut_off`. Both cases are stored among the
+upstream's marks (`Mark.ENDED` and `Mark.CUT_OFF`), so they stay known while it is offline.
 """
 
 from dataclasses import dataclass, field
@@ -25,7 +26,8 @@ class CutOffBranches:
     def note_names(self, link: JournalLink, message: Names) -> list[str]:
         """Store what the peer's `Names` shows, and return the journals in which that changed."""
         followed = {name for name in link.mine if self.trees.links(name).upstream == link.peer}
-        # The peer of a handover is the upstream before it has accepted the journal.
+        # During a handover, the peer is already the upstream but does not list the journal yet.
+        # So a missing journal only counts as ended if the peer has shared it before.
         ended = {
             name
             for name in followed.difference(message.names)

@@ -73,28 +73,28 @@ class StoredFacts:
         return above == node or above in self.nodes.inviters(node)
 
     def _inviter_before_move(self, place: EntryPlace) -> bytes | None:
-        """Return the inviter under which an entry was written, if its node has since left that."""
+        """Return the inviter under which an entry was written, or None if no move followed."""
         done = self.state.moves.done
         log = self.store.log(place.log) if done else None
         moves = done.get(self.store.authors.node_of(log.name.author), ()) if log else ()
         return next((move.old for move in moves if place.seq < move.sizes.get(place.log, 0)), None)
 
     def has_left(self, node: bytes, above: bytes) -> bool:
-        """Return whether `node` has moved away from `above`, or from an inviter below that."""
+        """Return whether `node` has moved away from any inviter in the branch of `above`."""
         return any(self._leads_to(above, old) for old in self.state.moves.left_by(node))
 
     def sizes_before_move(self, node: bytes, above: bytes) -> dict[bytes, int]:
         """Return how much of each log `node` had written when it first came below `above`.
 
-        Later moves change nothing. An inviter can consent to those itself, with any sizes, and must
-        not gain a say over earlier entries that way.
+        Later moves are ignored. An inviter in that branch can consent to them itself, with any
+        sizes, and must not gain control of earlier entries by doing so.
         """
         moves = self.state.moves.done.get(node, ())
         earlier = takewhile(lambda move: not self._leads_to(above, move.old), moves)
         return greatest_sizes(move.sizes for move in earlier)
 
     def was_written_elsewhere(self, place: EntryPlace, above: bytes) -> bool:
-        """Return whether an entry's node wrote it under a former inviter outside that branch."""
+        """Return whether an entry was written before a move, outside the branch of `above`."""
         old = self._inviter_before_move(place)
         return old is not None and not self._leads_to(above, old)
 
@@ -102,12 +102,13 @@ class StoredFacts:
         if isinstance(subject, EntryPlace):
             return self.was_written_elsewhere(subject, word.peer)
         earlier = self.sizes_before_move(subject.node, word.peer)
-        # The parts of a cut count only together, and all have arrived with the last.
+        # A long cut has several parts, which only take effect together. Check them all at the
+        # last part, when the earlier ones have arrived.
         if not earlier or subject.part < subject.parts:
             return False
         kept = self._listed(EntryPlace(word.place.log, word.place.seq + 1 - subject.part), subject)
-        # An answer speaks for the requester, which may be above both inviters. It can then go back
-        # as far as the request does, which was checked when it was adopted.
+        # A cut that answers a request has the authority of the requester, which may be above both
+        # inviters. So it may undo as much as the request, which was checked when it was adopted.
         if subject.cause and (request := self._adopted_request(subject.cause, subject.node)):
             asked = self._listed(subject.cause, request)
             earlier = {log: min(size, asked.get(log, 0)) for log, size in earlier.items()}
@@ -186,6 +187,7 @@ class StoredFacts:
         return ~level if cut.cause and not cut.sizes else level
 
     def level_of(self, signer: bytes, peer: bytes) -> int:
+        """Return how many levels `signer` is below `peer`, or LEVELS_MAX if it is elsewhere."""
         chain = [signer, *self.nodes.inviters(signer)]
         return chain.index(peer) if peer in chain else LEVELS_MAX
 
@@ -234,7 +236,8 @@ class StoredFacts:
         branches = self.nodes.branches(signer, links)
         is_signer_below = bool(branches) or self.nodes.was_below(signer, links)
         upstream = links.upstream if links.may_upstream_destroy else None
-        former = self.state.moves.left_by(self.me)  # or a move would keep their erased copies
+        # Former inviters count too. Otherwise a move would stop the timers of their erasures.
+        former = self.state.moves.left_by(self.me)
         destroyers = (upstream, *self.nodes.inviters(upstream), *former) if upstream else ()
         return Sides(
             signer,

@@ -11,11 +11,11 @@ from sync.sql import SqlConnection
 
 
 class RemovalFromAbove(NamedTuple):
-    """A cut or request of `signer` that is in force, by itself or through an answer.
+    """A removal of `node` that is in force: a cut or a request that `signer` has signed.
 
     Attributes:
         time: The signer's timestamp.
-        after_ms: The time of a request. A cut has none.
+        after_ms: The time after which a request undoes entries, or None for a cut.
         was_neighbor: `node` has had a tree link with this node in `journal`, or may move here.
     """
 
@@ -38,8 +38,8 @@ def removals_from_above(
             signer = state.standing.deciders[adopted.place]
             # A former upstream keeps its label, and its rulings count until they are cut.
             is_above = signer in above or nodes.row(signer).label
-            # Both inviters of a moved node may share other journals with it, so the thief must not
-            # keep those of one when the other removes it.
+            # The old and the new inviter may each share other journals with a moved node. If either
+            # removes the node, the other must react too, or the thief would keep those journals.
             is_moving = node in state.moves.done or state.moves.is_allowed(node, me)
             if signer == me or not (is_above or is_moving):
                 continue

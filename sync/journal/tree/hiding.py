@@ -257,7 +257,10 @@ class Hiding:
     def _grant_timer(
         self, facts: StoredFacts, place: EntryPlace, target: Target, fates: Mapping[_Reason, Fate]
     ) -> bool:
-        """Return whether the undo time destroys a copy, which may use up a signer's allowance."""
+        """Return whether a hidden copy is destroyed after the undo time.
+
+        This may count the erasure toward its signer's daily limit.
+        """
         if Fate.AFTER_UNDO in fates.values():
             return True
         limited = [reason for reason, fate in fates.items() if fate is Fate.AFTER_UNDO_WITHIN_LIMIT]
@@ -277,7 +280,8 @@ class Hiding:
     ) -> bool:
         """Count an erasure toward its signer's daily limit, in which a record counts once.
 
-        All signers `above` one upstream also share a limit, because a thief can invent them.
+        Return False if the limit is used up. If the signer is above the upstream, `above` is that
+        upstream. All such signers also share one limit, because a stolen upstream can invent them.
         """
         now_ms = self.clock()[0]
         since = (reason.signer, now_ms - DAY_MS)

@@ -30,7 +30,8 @@ class TreeLinks:
         undo_ms: How long the bin keeps an erased entry, or None to keep it forever.
         may_upstream_destroy: The upstream has `destroyer:NAME`. Erasures from above then destroy
             what was written here and below, after `undo_ms` and within the daily limit.
-        moved: The nodes that have moved, whose place only their names decide. The engine sets it.
+        moved: The nodes that have moved. Their branch is decided by their current inviter, and not
+            by the link that first delivered their entries. The engine sets this field.
     """
 
     upstream: bytes | None = None

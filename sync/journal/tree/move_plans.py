@@ -17,9 +17,9 @@ class MoveObstacle(Enum):
     REMOVED = auto()
     NOT_ENTITLED = auto()  # only its inviter, or a node above both inviters, may consent
     ALREADY_THERE = auto()
-    HAS_BRANCH = auto()  # the node that moves has invited it, and no consent lists its logs
+    HAS_BRANCH = auto()  # it is an invitee of the moving node, and no consent lists its logs
     TOO_DEEP = auto()
-    TOO_OLD = auto()  # it has not said that it knows moves
+    TOO_OLD = auto()  # it has not advertised support for moves
     NO_CONSENT = auto()
     READER = auto()  # it would become a writer
 
@@ -45,7 +45,7 @@ class MovePlanner:
         return self.facts.nodes.row(node).inviter is not None
 
     def may_write(self, node: bytes) -> bool:
-        """Return whether the inviter of `node` has last said that it accepts its entries."""
+        """Return whether the latest terms that its inviter signed for `node` allow writing."""
         nodes = self.facts.nodes
         terms = nodes.terms(nodes.inviters(node)[0], node, self.facts.state.standing)
         return terms is NameTerms.WRITER
@@ -65,7 +65,7 @@ class MovePlanner:
         """Return the records that complete a move of `node`, which now follows this node."""
         facts = self.facts
         moves = facts.state.moves
-        # A stolen top can consent to anything, such as a move to where the node has always been.
+        # A stolen top can sign any consent, even for a move to the node's current inviter.
         if facts.nodes.row(node).inviter == facts.me or not moves.is_allowed(node, facts.me):
             return []
         sizes = {
@@ -84,11 +84,12 @@ class MovePlanner:
             raise self._refusal(MoveObstacle.READER, node)
 
     def _check_paths(self, node: bytes, new: bytes) -> None:
+        """Check the chains of inviters above `node` and above its new inviter `new`."""
         nodes = self.facts.nodes
         removed = self.facts.state.standing.by_node
         old_path = [node, *nodes.inviters(node)]
         new_path = [new, *nodes.inviters(new)]
-        # Above the node where the paths meet, only the way down from this node matters.
+        # Check each path up to this node if both lead through it, or else up to where they meet.
         shared = [key for key in old_path if key in new_path]
         top = self.facts.me if self.facts.me in shared else next(iter(shared), None)
         paths = [path[: path.index(top) + 1] if top else path for path in (old_path, new_path)]
@@ -101,8 +102,9 @@ class MovePlanner:
             raise self._refusal(MoveObstacle.HAS_BRANCH, min(invitees))
         if len(new_path) > LEVELS_MAX:
             raise self._refusal(MoveObstacle.TOO_DEEP, new)
-        # Release 0.12 would not adopt the move, or pass its word on. Distant nodes share no
-        # handshake, so the terms in the names on both ends of each link show who knows moves.
+        # A node of release 0.12 would neither adopt nor forward the move's records. Distant nodes
+        # have no handshake in which to advertise a feature, but only a node that supports moves
+        # signs terms when it names a neighbor. So both ends of each link must have signed terms.
         for path in paths:
             for link in pairwise(path):
                 for signer, named in (link, link[::-1]):
@@ -114,6 +116,6 @@ class MovePlanner:
 
 
 def _in_parts(sizes: Mapping[bytes, int]) -> list[dict[bytes, int]]:
-    """Split the logs that are not empty into at least one list, each of which fits in a record."""
+    """Split the nonempty logs into lists that each fit in a record. Return at least one list."""
     listed = [(log, size) for log, size in sizes.items() if size]
     return list(map(dict, batched(listed, LOGS_MAX, strict=False))) or [{}]

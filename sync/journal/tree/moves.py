@@ -1,13 +1,24 @@
 """Work out which nodes have moved to another inviter. Spec: docs/spec/trees.md §7.
 
-A move has three signers, whose records can arrive in any order: the node that consents, the new
-inviter, and the moved node itself. A cut of either of the first two undoes it. So the moves are
-derived from the stored rulings, as the cuts in force are, and `tree_nodes` follows them.
+A *move* gives a node a new inviter, as when a laptop goes to another depot. It takes three signed
+records, which can arrive in any order:
 
-Each move also divides the node's logs between its two inviters. The consent lists how long the logs
-were, so that a dishonest new inviter cannot claim the past. But the node may work at its old site
-for days after that, so the new inviter lists what it too got from others. The greater size counts.
-Both lists are signed, because nodes that each went by their own arrivals would disagree.
+1. The *consent* (`MoveConsent`), by the old inviter or by a node above both inviters.
+2. A `Naming` by the moving node, which names the new inviter as its upstream.
+3. The *completion* (`MoveDone`), by the new inviter.
+
+A move is never final. If the signer of the consent or the completion turns out to be stolen, a cut
+that covers its record undoes the move. `load_moves` therefore derives the moves from the stored
+rulings, and `TreeMoves.write_to` copies the resulting inviters into the table `tree_nodes`.
+
+An inviter may erase and undo the entries of its branch, so a move must also decide which entries
+were written under the old inviter. The consent lists the size of each of the node's logs, so that a
+dishonest new inviter cannot claim earlier entries. But the node may work at its old site for days
+after the consent, so the completion also lists how much the new inviter received from other nodes.
+For each log, the greater size is the boundary. Both lists are signed, because entries reach each
+node at a different time, and boundaries based on local arrival times would differ between nodes.
+
+`move_plans.py` builds the consent and the completion, and `facts.py` applies the boundaries.
 """
 
 from collections import defaultdict
@@ -41,12 +52,12 @@ class NodeMove:
 
 @dataclass(frozen=True, slots=True)
 class TreeMoves:
-    """The moves of one journal, by the node that moves, and oldest first.
+    """The moves of one journal, keyed by the node that moves, oldest first.
 
     Attributes:
-        done: The moves that all three nodes have signed, and that count.
-        undone: Those whose consent or completion a cut covers.
-        allowed: The consents that count, and that have not been used.
+        done: The moves that have all three records, and that no cut has undone.
+        undone: The moves whose consent or completion is covered by a cut.
+        allowed: The moves that have a valid consent, but are not complete yet.
     """
 
     done: Mapping[bytes, Sequence[NodeMove]] = field(default_factory=dict)
@@ -63,7 +74,7 @@ class TreeMoves:
         return any((move.number, move.new) == wanted for move in self.allowed.get(node, ()))
 
     def moved_away(self, me: bytes) -> list[bytes]:
-        """Return the nodes that `me` has invited, and that now have another inviter."""
+        """Return the former invitees of `me` that now have another inviter."""
         return [
             node
             for node, moves in self.done.items()
@@ -75,10 +86,11 @@ class TreeMoves:
         return frozenset(node for node in self.moved_away(me) if not self.is_allowed(node, me))
 
     def left_by(self, node: bytes) -> Collection[bytes]:
+        """Return the inviters that `node` has moved away from, oldest first."""
         return [move.old for move in self.done.get(node, ())]
 
     def write_to(self, nodes: TreeNodes) -> None:
-        """Give each node that has ever moved its present inviter."""
+        """Store the current inviter of each node that has moved, or whose move was undone."""
         inviters = {node: (moves[0].old, "") for node, moves in self.undone.items()}
         inviters |= {node: (moves[-1].new, moves[-1].name) for node, moves in self.done.items()}
         for node, (inviter, name) in inviters.items():
@@ -88,10 +100,13 @@ class TreeMoves:
 def load_moves(
     database: SqlConnection, journal: str, nodes: TreeNodes, standing: CutsInForce
 ) -> TreeMoves:
-    # A list of many logs takes several records, and two nodes may each consent to the same move.
+    """Derive the moves of `journal` from its adopted rulings and the cuts in `standing`."""
+    # One move can have several consents and completions: a long list of logs is split across
+    # records, and two nodes may each consent to the same move.
     consents: dict[_MoveKey, list[MoveConsent]] = defaultdict(list)
     completions: dict[_MoveKey, list[MoveDone]] = defaultdict(list)
-    signed_consents: dict[_MoveKey, MoveConsent] = {}  # these two include what a cut covers
+    # Unlike the two above, these also have the records that a cut covers, to find undone moves.
+    signed_consents: dict[_MoveKey, MoveConsent] = {}
     signed_completions: set[_MoveKey] = set()
     sql = f"SELECT log, seq, signer, text FROM {ADOPTED_MOVES} ORDER BY time, log, seq"  # noqa: S608
     for log_id, seq, signer, text in database.rows(sql, (journal,)):
@@ -128,4 +143,5 @@ def load_moves(
 
 def greatest_sizes(lists: Iterable[Mapping[bytes, int]]) -> dict[bytes, int]:
     """Return the greatest size that any of `lists` has for each log."""
+    # After sorting, the greatest size of each log comes last, and overwrites the others.
     return dict(sorted(item for sizes in lists for item in sizes.items()))

@@ -65,7 +65,10 @@ class TreeNodes:
     def terms(
         self, signer: bytes, node: bytes, standing: CutsInForce | None = None
     ) -> NameTerms | None:
-        """Return the terms of the latest name of `node` by `signer` that `standing` lets count."""
+        """Return the terms with which `signer` last named `node`, or None if there are none.
+
+        With `standing`, the names that a cut covers are skipped.
+        """
         names = self._db.rows(
             f"SELECT log, seq FROM tree_rulings r INDEXED BY tree_namings WHERE {_NAMINGS}"  # noqa: S608
             " ORDER BY time DESC LIMIT ?4",
@@ -83,7 +86,7 @@ class TreeNodes:
         return None
 
     def latest_upstream(self, node: bytes) -> bytes | None:
-        """Return the upstream that `node` has named last. That need not be its inviter."""
+        """Return the upstream that `node` named last, which need not be its inviter."""
         text = self._db.value(
             f"SELECT text FROM tree_rulings r INDEXED BY tree_namings WHERE {_NAMINGS}"  # noqa: S608
             " AND text GLOB 'name * * above' ORDER BY time DESC LIMIT 1",
@@ -102,7 +105,7 @@ class TreeNodes:
         return signer in inviters and signer in (inviters[0], new, *self.inviters(new))
 
     def set_inviter(self, node: bytes, inviter: bytes, name: str) -> None:
-        """Move `node`, unless it is already there. Without a `name`, it gets its first one."""
+        """Store `inviter` as the inviter of `node`. An empty `name` restores its original name."""
         row = self.row(node)
         if (row.inviter, row.upstream) == (inviter, inviter) or not self._fits_under(inviter, node):
             return
@@ -243,7 +246,7 @@ class TreeNodes:
     def note_name(
         self, signer: bytes, naming: Naming, place: EntryPlace, peer: bytes, now_ms: int
     ) -> None:
-        """Record a `naming` that was adopted on the word of `peer`. It moves no key."""
+        """Record a `naming` that was adopted on the word of `peer`. A name is not a move."""
         node = naming.node
         self._note_first(node, peer, now_ms)
         if signer == self._me:
@@ -282,7 +285,7 @@ class TreeNodes:
         return bool(self._db.value(sql, (log_id, peer, start, end)))
 
     def size_from_others(self, peer: bytes, log_id: bytes, size: int) -> int:
-        """Return the `size` of a log, less its last entries if `note_moved` has `peer` for them."""
+        """Return a log's `size` without the final entries that `peer` delivered (`note_moved`)."""
         sql = "SELECT start FROM tree_moved WHERE log = ? AND peer = ? AND stop >= ?"
         start: int | None = self._db.value(sql, (log_id, peer, size))
         return size if start is None else start

@@ -7,14 +7,14 @@ from sync.journal.tree.rulings import NameTerms
 
 
 class ReadOnlyLink(NamedTuple):
-    """`node` may only read from `upstream`. That is None if `node` has ended the link."""
+    """`node` may only read from `upstream`. `upstream` is None if `node` has ended the link."""
 
     upstream: bytes | None
     node: bytes
 
 
 def read_only_links(nodes: TreeNodes, me: bytes) -> list[ReadOnlyLink]:
-    """Return the links above `me` that must all allow writing before it can, from the top down."""
+    """Return the links that must all allow writing before `me` can write, from the top down."""
     links = []
     node = me
     is_explained = False
@@ -26,7 +26,8 @@ def read_only_links(nodes: TreeNodes, me: bytes) -> list[ReadOnlyLink]:
             links.append(ReadOnlyLink(None, node))
             break
         terms = nodes.terms(upstream, node)
-        # Release 0.12 signs no terms, so only the link below can show that its node is the cause.
+        # An upstream of release 0.12 signs no terms. Assume that such a link is read-only, unless
+        # the link below it is, which already explains why `me` cannot write.
         if terms is NameTerms.READER or (terms is None and not is_explained):
             links.append(ReadOnlyLink(upstream, node))
         if terms in (None, NameTerms.WRITER):

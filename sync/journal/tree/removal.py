@@ -29,7 +29,8 @@ class Removal:
         entries: How many stored entries it would hide. For a request, the inviter has the last say.
         erasures: How many of the node's erasures it would undo.
         uses_dates: The entries' own dates stand in for arrivals that this node does not know.
-        spares_earlier: It keeps later entries, because the node had not yet moved to this branch.
+        spares_earlier: Some entries after the given time are kept, because the node wrote them
+            before it moved to this branch.
     """
 
     journal: str

@@ -80,11 +80,15 @@ class Facts(Protocol):
         """Return whether `peer` brought an orphan's entry, or all entries that a cut of it covers.
 
         An *orphan* is a node whose inviter was removed, and that has joined another branch.
-        The branch that a node has moved from has brought the entries of that time, and any cut.
+        This is also true if the node has moved out of the branch of `peer`: for each entry that
+        the node wrote in that branch, and for any cut of the node.
         """
 
     def precedes_move(self, word: PeerWord, subject: EntryPlace | NodeCut) -> bool:
-        """Return whether an entry, or one that a cut covers, precedes its node's move there."""
+        """Return whether `subject` affects entries from before their node moved to this branch.
+
+        The branch is that of `word.peer`, which has no authority over such entries.
+        """
 
     def may_move(self, consent: MoveConsent, signer: bytes) -> bool:
         """Return whether `consent` is for the node's next move, and `signer` may give it."""
@@ -198,7 +202,7 @@ class Fate(Enum):
 
     BY_OWNER = auto()  # only once this node's owner erases it too, or `keep` removes it
     AFTER_UNDO = auto()
-    AFTER_UNDO_WITHIN_LIMIT = auto()  # beyond its signer's daily limit, it is BY_OWNER
+    AFTER_UNDO_WITHIN_LIMIT = auto()  # like BY_OWNER once the signer exceeds its daily limit
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,8 +218,9 @@ class Sides:
         is_author_above: The entry is neither from this node, nor from below, nor from an equal.
         has_consent: The upstream has `eraser:NAME`, from `--allow-erase`.
         has_limited_consent: The upstream has `destroyer:NAME`, and the signer is that node, one
-            of its inviters, or an inviter that this node has moved away from. An upstream can give
-            its word for any key, so a daily limit for every signer that it names would be no limit.
+            of its inviters, or an inviter that this node has moved away from. Other signers are
+            excluded, because an upstream can vouch for any number of keys, and each key would get
+            its own daily limit.
     """
 
     signer: bytes

@@ -53,10 +53,10 @@ class Retirement:
 
 
 class NameTerms(StrEnum):
-    """What a named node is to the signer. Any of them also says that the signer knows moves."""
+    """A named node's relation to the signer. Any value also advertises support for moves."""
 
     UPSTREAM = "upstream"
-    FORMER_UPSTREAM = "former"  # and the signer still may only read
+    FORMER_UPSTREAM = "former"  # the link has ended, but the signer still may only read
     WRITER = "writer"
     READER = "reader"
     READER_BY_INHERITANCE = "inherited"  # it could write if the signer could
@@ -116,7 +116,11 @@ class NodeCut:
 
 @dataclass(frozen=True, slots=True)
 class MoveConsent:
-    """Lets `node` make its move `number`. `sizes` has what the signer stores of its logs."""
+    """Allows `node` to move from the inviter `old` to `new`. See `moves.py`.
+
+    `number` counts the node's moves from 1. `sizes` has the size of each of the node's logs, as
+    stored by the signer.
+    """
 
     node: bytes
     number: int
@@ -134,7 +138,8 @@ class MoveConsent:
 class MoveDone:
     """Says that `node` has followed the signer in its move `number`, and is called `name` there.
 
-    `sizes` has how much of its logs the signer got from others, and not from `node` itself.
+    `sizes` has the size of each of the node's logs, without the entries that `node` itself has
+    delivered to the signer since the consent.
     """
 
     node: bytes

@@ -52,7 +52,7 @@ from sync.journal.unsynced import UnsyncedEntries
 # Appends records to this node's erasure log of a journal, signs them, and returns their places.
 Sign = Callable[[str, Sequence[str | Naming]], list[EntryPlace]]
 COMMAND_STEPS: Final = 16  # taken at once for the owner, so that a small removal shows at once
-LIMITED: Final = b"limited"  # follows the key in a stored consent that is only `destroyer:NAME`
+LIMITED: Final = b"limited"  # suffix of a stored consent if the upstream has only `destroyer:NAME`
 WAITING_MAX: Final = 10_000  # rulings that the owner can review and adopt at a time
 
 
@@ -66,7 +66,7 @@ class JournalTrees:
         is_policy_stale: The answers of `policy` have changed. The engine resets this.
         on_branch_erased: Called when an erasure under `destroyer:NAME` hides an entry, with the
             journal, the signer, and whether it was within the daily limit.
-        on_cuts_changed: Is called inside the transaction that adopts a cut, a request or a move.
+        on_cuts_changed: Called inside the transaction that adopts a cut, a request or a move.
     """
 
     def __init__(self, store: JournalStore, policy: Policy, me: bytes, now: Moment) -> None:
@@ -141,7 +141,7 @@ class JournalTrees:
             peers=links.peers - departed,
             moved=frozenset(moves.done),
         )
-        # A link that a move has ended was no removal.
+        # A neighbor that was lost through a move is not `former`, whose entries would be refused.
         parted = (*moves.left_by(self._me), *moves.moved_away(self._me))
         return TreeState(
             journal,
@@ -567,7 +567,7 @@ class JournalTrees:
         return self.state(journal).is_read_only
 
     def read_only_from(self, journal: str) -> list[bytes]:
-        """Return the upstreams, present or former, because of which this node refuses any write."""
+        """Return the current or former upstreams whose read-only share blocks all writes here."""
         return self._accepted_from_above(journal) if self.is_read_only(journal) else []
 
     def read_only_links(self, journal: str) -> list[ReadOnlyLink]:

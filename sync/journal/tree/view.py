@@ -86,7 +86,7 @@ class TreeView:
         return [BinCount(key, count, bool(cut), bool(waits)) for key, count, cut, waits in rows]
 
     def awaiting_owner(self, journal: str, *, is_forever: bool) -> list[EntryPlace]:
-        """Return the erased entries that no timer destroys. With `is_forever`, no timer ends."""
+        """Return the erased entries without a timer, or all of them if the undo time is forever."""
         sql = "SELECT log, seq FROM tree_bin WHERE journal = ? AND NOT is_cut"
         rows = self._rows(f"{sql} AND (since_ms IS NULL OR ?)", journal, is_forever)
         return list(map(EntryPlace._make, rows))

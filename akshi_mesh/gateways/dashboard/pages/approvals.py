@@ -322,7 +322,7 @@ async def _is_repeat(view: View, request_id: str, shown: bytes) -> bool:
 
 
 async def _refuse_if_late(view: View) -> None:
-    """Raise Denied in the owner's words if the request has ended without an answer."""
+    """Raise Denied with a plain message if the request has ended without an answer."""
     try:
         info = await view.call(operations.show, _id(view))
     except ControlError:

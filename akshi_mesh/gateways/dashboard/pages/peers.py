@@ -140,7 +140,7 @@ async def read_only_offers(view: View) -> set[tuple[str, str]]:
 
 
 def _is_listed(peer: PeerInfo) -> bool:
-    # Devices lists the owner's own, unless one of them waits for an answer here.
+    # Own devices belong on the Devices page, unless an offer or a removal needs a decision.
     return bool(peer["offers"] or peer.get("removal") or not peer.get("device_role"))
 
 

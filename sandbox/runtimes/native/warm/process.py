@@ -179,8 +179,8 @@ class RunnerProcess(ProgramProcess):
         A call such as `akshi.approval` in an `async def answer` blocks the shared event loop,
         perhaps for weeks. The other tasks cannot reach a wait, so the process is never parked.
 
-        Once the process has sent SQL, its tasks have to stay. The relay cannot tell which of them
-        wrote it, so a restart of any of them could repeat it. Only later tasks are then kept apart.
+        Once the process has sent SQL, its tasks have to stay. The relay cannot tell which task sent
+        a statement, so restarting any of them could repeat it. Only later tasks are then separated.
         """
         if self.is_ending or not self._channel or self._channel.blocked_s < BLOCKED_S:
             return
