@@ -6,7 +6,7 @@ while any access that it could need is on hold. Delaying only the call is not en
 agent's own HTTP client or database driver would time out and fail the task.
 """
 
-from collections.abc import Set
+from collections.abc import Callable, Set
 from pathlib import Path
 from typing import Final
 
@@ -16,7 +16,6 @@ from akshi_mesh.storage.hold import CONFIRM, AccessKind, lift_hold, read_hold
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import FaultCode, PortRefused
-from sync.hook import Hook
 
 _OUTSIDE: Final = frozenset({Capability.HTTP_FETCH, Capability.MCP, Capability.SPEND})
 
@@ -30,10 +29,16 @@ class HoldState:
         access_of_models: Returns the kinds of access that the node's models need.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(
+        self,
+        path: Path,
+        *,
+        has_secrets: Callable[[], bool] = lambda: True,
+        access_of_models: Callable[[], Set[AccessKind]] = frozenset,
+    ) -> None:
         self.current = read_hold(path)
-        self.has_secrets: Hook[[], bool] = Hook(lambda: True)
-        self.access_of_models: Hook[[], Set[AccessKind]] = Hook(frozenset)
+        self.has_secrets = has_secrets
+        self.access_of_models = access_of_models
         self._path = path
         self._lifted = trio.Event()
 

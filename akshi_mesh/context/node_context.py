@@ -83,7 +83,11 @@ class NodeContext(Providers, ABC):
         self.did = key.did
         self.me = key.public_key
         self.network = config.mesh.network
-        self.hold = HoldState(home.hold_path)
+        self.hold = HoldState(
+            home.hold_path,
+            has_secrets=lambda: self.vault.has_secrets(),
+            access_of_models=lambda: self.inference.access_of_models(),
+        )
         self.reserve = DiskReserve(home.reserve_path)
         self.flusher = Flusher(database)
         self.erasure = Erasure(database)

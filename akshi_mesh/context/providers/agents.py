@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from akshi_mesh.api.code_review import CodeReview
     from akshi_mesh.api.readiness import Lack
     from akshi_mesh.api.shapes import AgentInfo
+    from akshi_mesh.storage.hold import AccessKind
     from sandbox.models.traits import ModelTraits
     from sandbox.ports import TaskRun
     from sandbox.rules.budget import Money, SpendPolicy
@@ -150,6 +151,9 @@ class InferenceProvider(Protocol):
     def transcriber(self) -> Transcriber | None:
         """Return the transcription route, if the owner has added one."""
 
+    def access_of_models(self) -> set[AccessKind]:
+        """Return the kinds of access that a prompt could need."""
+
     def budget_of_peer(self, agent: str) -> SpendPolicy | None:
         """Return the budget of the account `agent`, under which a peer calls this node's models."""
 
@@ -188,6 +192,8 @@ class SecretsProvider(Protocol):
         format: str | None = None,
     ) -> None:
         """Store a secret that the node obtained itself. Raises AkshiError on failure."""
+
+    def has_secrets(self) -> bool: ...
 
     def missing(self, user: str) -> Iterable[Lack]:
         """Return the secrets that are bound to an agent or to `route.NAME`, and cannot be used."""

@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.inference.adding import RouteEditor
     from akshi_mesh.features.inference.followed.editor import FollowEditor
     from akshi_mesh.features.inference.transcription.editor import TranscriptionEditor
+    from akshi_mesh.storage.hold import AccessKind
 
 TABLES = catalog.TABLES
 
@@ -65,6 +66,7 @@ class InferenceService:
     running_clients: ModelClients | None = None
     follower: Follower | None = None
     trust: TrustedNodes | None = None
+    needs: ModelNeeds | None = None
 
     @property
     def clients(self) -> ModelClients:
@@ -91,6 +93,10 @@ class InferenceService:
         from akshi_mesh.features.inference.transcription.editor import TranscriptionEditor
 
         return TranscriptionEditor(self.editor)
+
+    def access_of_models(self) -> set[AccessKind]:
+        assert self.needs is not None, "only a running node delays tasks"
+        return self.needs.access()
 
     def budget_of_peer(self, agent: str) -> SpendPolicy | None:
         return self.clients.budget_of_peer(agent)
@@ -269,13 +275,12 @@ def build(node: NodeContext) -> InferenceService:
         is_watched=lambda: bool(node.trust.store.fleets),
     )
     node.hooks.needs.append(needs.lacks)
-    node.hold.access_of_models.fill(needs.access)
     node.runs += [router.side.run, router.connections.run, clients.run, needs.run]
     node.runs.append(router.late.run)
     node.runs.append(Lender(node, router, clients).run)
     node.warnings.append(warnings)
     node.ports.models = router
-    node.inference = service = InferenceService(trials, node, clients, follower, node.trust)
+    node.inference = service = InferenceService(trials, node, clients, follower, node.trust, needs)
     return service
 
 

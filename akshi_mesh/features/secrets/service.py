@@ -264,6 +264,9 @@ class SecretsService:
         held.sort(key=lambda h: (h.binding.name, h.binding.place, h.binding.agent or ""))
         return [self._info(each) for each in held]
 
+    def has_secrets(self) -> bool:
+        return bool(self.broker.known.held)
+
     def missing(self, user: str, hosts: Collection[str] = ()) -> Iterator[Lack]:
         """Yield a problem for each unset or revoked secret that the agent `user` depends on.
 
@@ -424,7 +427,6 @@ def build(node: NodeContext, known: KnownSecrets) -> SecretsService:
     reloaded = Signal()
     service = _service(node, known)
     node.vault = service
-    node.hold.has_secrets.fill(lambda: bool(known.held))
     known.listeners = node.secrets_changed
     node.hooks.needs.append(
         lambda agent: (

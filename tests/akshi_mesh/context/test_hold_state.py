@@ -15,10 +15,10 @@ PEERS, MEMBERS, TOKENS, SECRETS, MONEY, AGENTS = AccessKind
 
 @pytest.fixture
 def held(tmp_path):
-    def held(*kinds):
+    def held(*kinds, **sources):
         (tmp_path / "node.hold").unlink(missing_ok=True)
         place_hold(tmp_path / "node.hold", kinds, "it was repaired")
-        return HoldState(tmp_path / "node.hold")
+        return HoldState(tmp_path / "node.hold", **sources)
 
     return held
 
@@ -46,9 +46,7 @@ def agent(*capabilities, **settings):
 )
 def test_agent_waits_only_for_what_it_could_need(held, spec, has_secrets, expected):
     def delays(*kinds):
-        hold = held(*kinds)
-        hold.has_secrets.fill(lambda: has_secrets)
-        hold.access_of_models.fill(lambda: {PEERS})
+        hold = held(*kinds, has_secrets=lambda: has_secrets, access_of_models=lambda: {PEERS})
         return hold.delays(spec)
 
     assert {kind for kind in EVERYTHING if delays(kind)} == expected

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operations
-from akshi_mesh.api.options import Option
+from akshi_mesh.api.options import ApiOnly, Option
 from akshi_mesh.api.shapes import Done, JournalInfo
 from akshi_mesh.features.journal.api.entries import PATIENT_S
 
@@ -100,7 +100,11 @@ operations = Operations("journal")
 
 
 @operations.reads(offline=True)
-async def list_(journals: JournalService, *, also: str = "") -> list[JournalInfo]:
+async def list_(
+    journals: JournalService,
+    *,
+    also: Annotated[str, ApiOnly("Also list this journal if it is only configured.")] = "",
+) -> list[JournalInfo]:
     """List this node's journals and those that peers offer.
 
     Example: akshi-node journal list

@@ -14,7 +14,12 @@ from sync.journal import erasures
 from tests.sync.journal.tallying import QUIET_S, bar, erase, split_mesh, visit
 from tests.sync.journal_mesh import Mesh
 
-TRUST = SimpleNamespace(name_of=lambda key: str(Did(key)), former_devices=dict, former_peers=dict)
+TRUST = SimpleNamespace(
+    store={},
+    name_of=lambda key: str(Did(key)),
+    former_devices=dict,
+    former_peers=dict,
+)
 TRIMMER = SimpleNamespace(removals=lambda _journal: SimpleNamespace(lost=0))
 
 

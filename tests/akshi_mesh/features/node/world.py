@@ -123,6 +123,7 @@ class FixedNode:
             "last_copy": None,
             "kept_database": None,
             "former_peers": {},
+            "hold": None,
             "pools": [],
         }
 

@@ -38,6 +38,7 @@ def peer(name: str = EVIL, **fields: Any) -> dict[str, Any]:
         "why": EVIL,
         "hint": "",
         "since_ms": 1_000,
+        "seen_ms": 1_000,
         "via": None,
         "round_trip_ms": None,
         "next_try_s": 1.0,
