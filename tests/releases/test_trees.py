@@ -37,7 +37,8 @@ def test_removal_applies_on_a_depot_of_the_other_release(above, below, tmp_path)
     depot = record.new_node(tmp_path / "depot", below)
     with ExitStack() as stack:
         start_tree(stack, hq, laptop, depot)
-        assert "upgrade" not in hq.run(*REMOVE_LAPTOP).stderr
+        report = hq.run(*REMOVE_LAPTOP).stderr
+        assert ("depot: release 0.12 suspends no key" in report) == (below == PREVIOUS)
         for node in (hq, depot):
             append(node, "stock", node.home.name)
         for node in (hq, depot):
