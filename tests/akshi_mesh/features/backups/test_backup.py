@@ -188,13 +188,13 @@ def test_backup_without_a_database_is_not_recorded_for_doctor(
     assert not marker.exists()
 
 
-def test_restore_lists_grants_and_payments_until_they_are_withdrawn(
+def test_restore_lists_grants_until_they_are_withdrawn(
     tmp_path: Path, run: Run, capsys: pytest.CaptureFixture[str]
 ) -> None:
     old = world.node(tmp_path, "old")
     with world.running(old):
         old.must("grant", "make", str(SigningKey.from_seed(bytes(32)).did), "--allow", "a2a:x")
-    for home, hinted in (("new", 2), ("newer", 0)):
+    for home, hinted in (("new", 1), ("newer", 0)):
         assert run("old" if hinted else "new", "backup", str(tmp_path / f"{home}.akshi")) == 0
         assert run(home, "restore", str(tmp_path / f"{home}.akshi")) == 0
         names = re.findall(r"   (grant:\w+|payments)", capsys.readouterr().err)
