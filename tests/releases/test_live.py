@@ -49,6 +49,7 @@ def test_tasks_entries_records_and_files_cross_in_both_directions(is_listener_ol
 
 
 @pytest.mark.parametrize("is_registrar_old", [True, False])
+@pytest.mark.job("releases_extended")
 def test_mixed_release_fleet_deploys_and_uses_pool(is_registrar_old, tmp_path):
     new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", PREVIOUS)
     hq, member = (old, new) if is_registrar_old else (new, old)

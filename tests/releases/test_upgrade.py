@@ -54,6 +54,7 @@ def test_running_pair_is_upgraded_one_node_at_a_time(tmp_path):
             assert len(node.texts("notes")) == 6
 
 
+@pytest.mark.job("releases_extended")
 def test_restart_from_another_environment_fails_and_doctor_names_both_releases(tmp_path):
     old = new_node(tmp_path / "home", PREVIOUS)
     new = Node(old.home)
@@ -69,6 +70,7 @@ def test_restart_from_another_environment_fails_and_doctor_names_both_releases(t
         assert f"this command is release {RELEASE}" in finding["why"]
 
 
+@pytest.mark.job("releases_extended")
 def test_new_command_stops_an_old_node(tmp_path):
     node, files = installed_node(tmp_path / "home", OF_0_10)
     with node.running():

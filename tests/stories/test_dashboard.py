@@ -124,6 +124,7 @@ def say(page, text):
     page.keyboard.press("Enter")
 
 
+@pytest.mark.job("extended")
 def test_dashboard_sets_up_empty_node_for_chat_with_documents(directory, visit):
     notes = directory / "My notes"
     notes.mkdir()
@@ -473,6 +474,7 @@ def test_dashboard_shows_fleet_and_deploys_to_it(directory, visit):
         assert first.peer(second.did) is None, "a look does not go on dialling an absent member"
 
 
+@pytest.mark.job("extended")
 def test_dashboard_shows_payment_waiting_for_approval(directory, visit):
     (buyer := directory / "buyer.py").write_text(BUYER)
     (clerk := directory / "clerk.py").write_text(CLERK)

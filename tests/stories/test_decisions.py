@@ -74,6 +74,7 @@ def test_decision_keeps_its_id_through_a_crash_and_new_code_and_settings(supplie
 
 
 @pytest.mark.parametrize("tier", ["1", pytest.param("2", marks=needs_jail)])
+@pytest.mark.job("extended")
 def test_restored_node_warns_of_an_order_that_may_have_been_approved(tmp_path, monkeypatch, tier):
     (passphrase := tmp_path / "passphrase").write_text("correct horse")
     passphrase.chmod(0o600)

@@ -277,6 +277,7 @@ def test_deployer_reads_agent_errors_only_with_permission(acme):
 
 
 @needs_broker
+@pytest.mark.job("extended")
 def test_a_pool_drains_and_resumes(acme):
     hq, members, *_ = acme
     nodes, sender = [Node(member) for member in members.values()], hq.process

@@ -49,6 +49,7 @@ def test_agent_of_a_read_only_file_keeps_its_upgrade_when_it_is_reloaded_alone(s
     assert file.read_text() == before
 
 
+@pytest.mark.job("extended")
 def test_restart_prints_what_the_upgrade_changed_once(server):
     with server.running("--hold", *LOCAL):
         assert "has no effect: every agent" not in str(server.post("status")["warnings"])

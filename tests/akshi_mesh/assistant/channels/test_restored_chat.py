@@ -18,6 +18,7 @@ from tests.promises import world
 
 @pytest.mark.slow("processes")
 @pytest.mark.parametrize("keeps_chats", [False, True])
+@pytest.mark.job("extended")
 def test_reminder_that_fell_due_after_the_backup_reaches_the_phone(monkeypatch, keeps_chats):
     with world.directory() as directory, fake_telegram() as api:
         passphrase = directory / "passphrase"

@@ -164,6 +164,7 @@ async def spend_all(far, api):
 @pytest.mark.parametrize(
     ("api", "kind"), [("chat", "openai"), ("messages", "anthropic"), ("messages", "openai")]
 )
+@pytest.mark.job("extended")
 async def test_a_long_cached_conversation_uses_most_of_its_budget(api, kind):
     script = Caching(message if kind == "anthropic" else completion)
     async with provider(script, kind, "m", *GPT) as far:

@@ -75,6 +75,7 @@ async def test_handover_is_complete_only_with_the_last_byte_of_a_laptops_file(tm
     ("config", "why"),
     [(ON_DEMAND, 'files = "all"'), (f'[[journals]]\nname = "{JOURNAL}"\nkeep = "30d"\n', "trims")],
 )
+@pytest.mark.job("extended")
 async def test_handover_to_a_node_that_will_not_keep_all_is_incomplete(tmp_path, config, why):
     async with nodes(tmp_path, north="", south=config, n1="") as (north, south, n1):
         await districts(north, south, n1)
@@ -93,6 +94,7 @@ async def test_handover_is_incomplete_while_the_new_top_refuses_a_writer(tmp_pat
         assert JournalView(south.node.database).counts(JOURNAL)["entries"] == 0
 
 
+@pytest.mark.job("extended")
 async def test_handover_ends_the_gaps_of_an_earlier_share_between_equals(tmp_path):
     async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
         place = await districts(north, south, n1)
@@ -192,6 +194,7 @@ async def test_reader_does_not_become_a_writer_by_handing_a_journal_over(tmp_pat
         assert Right("eraser", JOURNAL) not in south.node.trust.store.get(north.key).rights
 
 
+@pytest.mark.job("extended")
 async def test_new_top_that_shares_again_is_the_top_again(tmp_path):
     async with nodes(tmp_path, north="", south="", n1="") as (north, south, n1):
         await join(n1, north, invite=PRIVATE)

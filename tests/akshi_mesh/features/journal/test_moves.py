@@ -171,6 +171,7 @@ async def test_a_used_invitation_does_not_move_a_node_again(tmp_path):
         assert "no consent" in south.node.invite.why_not(n2.key, key)
 
 
+@pytest.mark.job("extended")
 async def test_a_moved_laptop_follows_a_handover_of_what_stayed_behind(tmp_path):
     async def followers():
         state = await north.node.call(journals.handover_state, ["patients"], "south")

@@ -135,6 +135,7 @@ def test_consumer_makes_only_the_additions_that_the_restore_lost(monkeypatch):
 
 
 @pytest.mark.parametrize(("choice", "total"), [("--skip", 1), ("--repeat", 1_001)])
+@pytest.mark.job("extended")
 def test_consumer_needs_a_choice_while_a_peer_is_offline(monkeypatch, choice, total):
     with shop_and_hub(monkeypatch, has_clerk=True) as (shop, hub):
         lose_two_sales(shop, hub)
@@ -166,6 +167,7 @@ def test_task_from_the_backup_does_not_commit_the_additions_that_have_returned(m
         assert (quantity(shop), backlog(shop)) == (7, 0)
 
 
+@pytest.mark.job("extended")
 def test_consumer_needs_a_choice_if_an_addition_names_no_batch(monkeypatch):
     with shop_and_hub(monkeypatch, has_clerk=True) as (shop, hub):
         lose_two_sales(shop, hub)

@@ -154,6 +154,7 @@ def test_every_page_is_accessible_and_escapes_hostile_text(page: Page) -> None:
     assert len(seen) == len(routes - others - of_chats - in_stories)
 
 
+@pytest.mark.job("extended")
 def test_new_node_pages_show_empty_state_and_fit_phone(chromium: Browser, newcomer: Node) -> None:
     page = log_in(chromium, newcomer)
     for path in one_of_each(page):
@@ -301,6 +302,7 @@ def test_a_machine_is_invited_and_joins(chromium: Browser, page: Page, newcomer:
     assert newcomer.ask("alice/echo", "hello")["text"] == "hello"
 
 
+@pytest.mark.job("extended")
 def test_a_task_is_followed_over_two_nodes(page: Page) -> None:
     page.goto(f"{home_of(page)}/tasks")
     page.get_by_text("Send a task").click()
@@ -413,6 +415,7 @@ def test_a_journal_entry_is_erased_after_a_question(page: Page, node: Node) -> N
     expect(page.get_by_role("main")).not_to_contain_text("hunter2")
 
 
+@pytest.mark.job("extended")
 def test_records_are_accessible_and_their_files_are_saved(page: Page, node: Node) -> None:
     fields = {SCRIPT[:64]: SCRIPT, "photo": File(SCRIPT.encode(), name="<roof>.html")}
     node.process.client.records("orders").update(SCRIPT, fields)
