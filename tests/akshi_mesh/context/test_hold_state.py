@@ -79,3 +79,13 @@ def test_hold_stays_if_its_marker_cannot_be_deleted(tmp_path):
     with pytest.raises(OSError, match=r"node\.hold"):
         hold.lift()
     assert hold.holds(PEERS)
+
+
+async def test_only_an_agent_that_needs_the_held_access_waits(held):
+    hold = held(AGENTS)
+    await hold.wait_for_agent(agent(Capability.JOURNAL))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(hold.wait_for_agent, agent(Capability.HTTP_FETCH))
+        await trio.testing.wait_all_tasks_blocked()
+        assert nursery.child_tasks
+        hold.lift()

@@ -263,3 +263,10 @@ def test_all_pages_of_a_listing_have_the_same_query():
     first, second = (request("record-list", order_by="a", after=at).call for at in ("", "next"))
     assert first.query == second.query
     assert first.query["order_by"] == "a"
+
+
+def test_count_is_paged_only_if_the_agent_sends_a_limit():
+    whole = request("record-count", by=["a"]).call
+    assert whole.paging == {"min_count": 1, "after": None, "limit": None}
+    paged = request("record-count", by=["a"], limit=5, min_count=2).call
+    assert paged.paging == {"min_count": 2, "after": None, "limit": 5}
