@@ -75,7 +75,8 @@ def test_approval_request_is_granted_on_phone(ports, new_phone, tmp_path):
         sees(stranger, "Removed phone")
         sees(phone, "This dashboard is locked")
         assert "notify set --ntfy URL" in node.must("dashboard", "remove", "tablet").err
-        assert stranger.goto(url).status == 403
+        # The open page may reload itself at any moment, which would abort a navigation.
+        assert stranger.context.new_page().goto(url).status == 403
 
 
 def test_proxy_reaches_dashboard_through_unix_socket(ports, new_phone, tmp_path):
