@@ -10,7 +10,7 @@ from tests.releases import record
 from tests.releases.copies_home import LISTEN
 from tests.releases.nodes import PREVIOUS, python_of, wait_for
 
-pytestmark = pytest.mark.slow("long")
+pytestmark = pytest.mark.slow("releases_extended")
 
 RELEASE_0_11 = "0d406cc91"
 OLD_LIMITS = (64, 10**10)

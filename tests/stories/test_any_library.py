@@ -16,7 +16,7 @@ from tests.howto.workbench import ROOT, Workbench
 from tests.promises import world
 from tests.readme import AGENT, BLOCKS
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 WITH_LIBRARIES = (
     AGENT.replace("from dataclasses import dataclass", "import numpy\nimport pydantic")
@@ -63,7 +63,6 @@ def readme_command(words):
     return shlex.join(shlex.split(line, comments=True))
 
 
-@pytest.mark.job("extended")
 def test_errors_lead_the_readme_agent_to_pydantic_and_numpy(folder):
     alice, bob = (world.node(folder, name) for name in ("alice", "bob"))
     source = folder / "shipping.py"

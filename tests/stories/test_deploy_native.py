@@ -12,7 +12,7 @@ from tests.akshi_mesh.features.deploy.packing import tier_2_package
 from tests.environments import pip_variables, publish
 from tests.promises import world
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 SOURCE = """
 import LIBRARY

@@ -29,7 +29,7 @@ from tests.forks import ForkedNode, running_fleet
 from tests.promises.world import Node
 from tests.strict_providers import TEXT, serving_providers
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 WAIT_S = 120.0
 CLERK = """
@@ -277,7 +277,6 @@ def test_deployer_reads_agent_errors_only_with_permission(acme):
 
 
 @needs_broker
-@pytest.mark.job("extended")
 def test_a_pool_drains_and_resumes(acme):
     hq, members, *_ = acme
     nodes, sender = [Node(member) for member in members.values()], hq.process
@@ -306,7 +305,6 @@ def test_a_pool_drains_and_resumes(acme):
     assert sender.client.call(tasks.cancel, nobody["id"])["final"]
 
 
-@pytest.mark.job("extended")
 @needs_broker
 def test_pool_completes_tasks_despite_unready_and_killed_members(acme):
     hq, members, pids, join_again = acme

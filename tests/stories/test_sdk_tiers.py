@@ -27,7 +27,7 @@ from tests.sandbox import record_programs
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.stories.both_tiers import out_of, running_tiers, wait_question
 
-pytestmark = [pytest.mark.slow, needs_jail]
+pytestmark = [pytest.mark.slow("extended"), needs_jail]
 
 MANUAL = Path(__file__).parents[2] / "docs/reference/libraries.md"
 DIFFERENCES = []

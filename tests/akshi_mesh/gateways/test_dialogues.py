@@ -29,7 +29,7 @@ from tests.akshi_mesh.gateways.a2a.external_server import python_server, server_
 from tests.akshi_mesh.gateways.a2a.sdk_client import client, message, signed_in
 from tests.promises import world
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 AGENTS = ("python", "server")
 ANSWER = "One moment. Sunny in Paris"

@@ -28,7 +28,7 @@ from tests.akshi_mesh.gateways import stock
 from tests.akshi_mesh.gateways.client_tokens import OneClient
 from tests.akshi_mesh.gateways.dashboard.serving import FakeApi
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("extended")
 
 SCENARIOS: Final = {
     "2025-11-25": (

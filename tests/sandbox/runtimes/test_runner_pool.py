@@ -20,7 +20,7 @@ from tests.sandbox.runtimes.native_scripts import WEATHER
 from tests.sandbox.runtimes.native_world import Clerk, Weather, folder, needs_jail  # noqa: F401
 from tests.sandbox.runtimes.runner_world import CodeInPlace, sdk_agent
 
-pytestmark = [needs_jail, pytest.mark.slow]
+pytestmark = [needs_jail, pytest.mark.slow("extended")]
 
 SYNC = """
 import akshi, ctypes, os, time

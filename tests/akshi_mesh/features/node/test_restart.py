@@ -15,7 +15,7 @@ from tests.akshi_mesh.features.service.reader_agent import READER
 from tests.machines import command
 from tests.testnet.pair import reserved_port
 
-pytestmark = pytest.mark.slow("processes")
+pytestmark = pytest.mark.slow("extended")
 
 WAITER = READER.replace("reader", "waiter")
 SOURCE = """import akshi, time
