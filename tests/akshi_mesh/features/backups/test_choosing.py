@@ -88,7 +88,7 @@ def test_restore_names_the_newer_copy_of_a_linked_device_which_keeps_it(director
 
         laptop.start(listen=laptop.address.removeprefix("tcp://"))
         laptop.wait_linked(pi)
-        told = laptop.type(*restore, "--yes", stdin=code).err
+        told = laptop.type(*restore, "--yes", "--keep-access", stdin=code).err
         assert "pi has a newer copy" in told
         assert "is paused when it arrives" in told
         (directory / "laptop-server").rename(server.home)
