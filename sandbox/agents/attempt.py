@@ -334,7 +334,7 @@ class Attempt:
         # A guest that is about to continue keeps its process, however long its started calls wait.
         is_brief = any(not call.is_started and call.ends_soon for call in calls.values())
         # The timeout of `task.next` only limits the wait for the started calls, as in
-        # `asyncio.wait_for`. So those calls decide whether the task waits for a person.
+        # `asyncio.wait_for`. So those calls decide whether the task waits for a user.
         awaited = [
             call.waiting
             for call in calls.values()

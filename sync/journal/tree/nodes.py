@@ -273,7 +273,7 @@ class TreeNodes:
         self._set(node, "upstream = coalesce(upstream, ?)", upstream)
 
     def note_moved(self, peer: bytes, log_id: bytes, start: int, end: int) -> None:
-        """Record that `peer` has delivered a range of a log of an orphan or a moving node."""
+        """Record that `peer` has delivered a range of an orphan's or a moving node's log."""
         self._db.execute(
             "INSERT INTO tree_moved VALUES (?, ?, ?3, ?4) ON CONFLICT DO UPDATE"
             " SET start = iif(stop = ?3, start, ?3), stop = ?4",

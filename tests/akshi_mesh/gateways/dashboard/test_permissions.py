@@ -164,7 +164,7 @@ def test_audit_log_does_not_say_that_a_failed_request_was_sent(page, node):
 
 
 def assert_asks_once_allowed_again(node, rights, asked):
-    """Grant `rights` anew, check that no earlier rule covers the calls `asked`, and revoke them."""
+    """Grant `rights` again, check that no earlier rule covers `asked`, and revoke them."""
     node.must("agents", "allow", "drawn", *rights)
     assert node.process.client.call(agents.caps, "drawn").always == {}
     assert [outcome(node, "drawn", call) for call in asked] == ["asks"] * len(asked)
