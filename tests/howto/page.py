@@ -58,8 +58,11 @@ class Page:
     steps: tuple[File | Step, ...]
 
     @classmethod
-    def read(cls, path: Path) -> Page:
+    def read(cls, path: Path, *headings: str) -> Page:
+        """Read a whole page, or only its `##` sections with these headings."""
         text = path.read_text(encoding="utf-8")
+        if headings:
+            text = "".join(_section(text, heading) for heading in headings)
         if path.stem in DEFAULT_ADDRESSES:
             text = text.replace(*DEFAULT_ADDRESSES[path.stem])
         return cls(path.stem, text, tuple(_steps(text)))
@@ -83,6 +86,12 @@ class Page:
     @property
     def ports(self) -> set[str]:
         return set(PORT.findall(self.text))
+
+
+def _section(text: str, heading: str) -> str:
+    start = text.index(f"\n## {heading}\n")
+    section, _, _ = text[start + 1 :].partition("\n## ")
+    return f"\n{section}"
 
 
 def _steps(text: str) -> Iterator[File | Step]:
