@@ -13,10 +13,16 @@ a crash, this waits for a moment at which no call is running and no task has a r
 Parking costs another import, and the replay fails if the agent's calls depend on the real clock. So
 only a decision parks a task at once. For the `PARKED_WAITS`, the task stays until another needs its
 process or its lock. A task that has made one of the `DURABLE_CALLS` was written to be replayed, and
-also leaves after `PARK_AFTER_MS`. The pool asks `is_due` about these waits twice a second
-(`RunnerProcess.park_if_due`).
+also leaves after `PARK_AFTER_MS`. The pool asks `is_due` twice a second, and parks the tasks if the
+runner confirms that they have nothing else to do (`RunnerProcess.park_if_due`).
+
+That confirmation matters, because a coroutine that is between two calls looks like one that waits.
+If it were parked, its next call would have to wait for the decision too. But a timer or a library's
+thread must not keep a process for days, so a task that waits for a decision is also parked without
+the confirmation, once none of its calls has ended for `QUIET_S`.
 """
 
+import math
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -30,12 +36,10 @@ from sandbox.capabilities.base import LONG_WAIT_MS
 from sandbox.capabilities.durable_steps import BeginStep
 from sandbox.capabilities.events import AwaitEvent, TakeEvent
 from sandbox.errors import PortRefused
-from sandbox.pacing.backoff import Backoff
 from sandbox.rules.approvals import DECISION
 from sandbox.runtimes.base import ProgramWorker
 
-# The first pause lets a task's other coroutines ask for their decisions too.
-PARK_BACKOFF: Final = Backoff(0.25, 4.0, jitter=0)
+QUIET_S: Final = 5.0  # as long as a sleep that is not worth another import
 SHARED_POLL_S: Final = 0.02
 PARK_AFTER_MS: Final = 60_000  # an import takes seconds, which is little beside such a wait
 PARKED_WAITS: Final = frozenset({"task.ask", "task.wait", "a2a.wait", AwaitEvent.name})
@@ -54,6 +58,7 @@ class Tenancy:
         self._attempt = self.session.attempt
         self._context = self._attempt.context
         self._is_parking = False
+        self._quiet_at_s = math.inf
         self._held_calls = 0  # of `step.begin`, in `wait_alone`
 
     @property
@@ -62,14 +67,18 @@ class Tenancy:
         return bool(steps.marks or (steps.postgres and steps.postgres.used_outside))
 
     @property
+    def waiting_calls(self) -> int:
+        return sum(call.waiting is not None for call in self._context.calls.values())
+
+    @property
     def may_restart(self) -> bool:
-        waiting = sum(call.waiting is not None for call in self._context.calls.values())
-        is_quiet = self._attempt.unanswered_calls == waiting + self._held_calls
+        is_quiet = self._attempt.unanswered_calls == self.waiting_calls + self._held_calls
         return is_quiet and not self._context.is_cancelled
 
     @property
     def may_park(self) -> bool:
-        return self._awaits_decision and self._may_leave
+        is_quiet = trio.current_time() >= self._quiet_at_s
+        return is_quiet and self._awaits_decision and self._may_leave
 
     def is_due(self, *, is_wanted: bool) -> bool:
         if self._awaits_decision:
@@ -113,28 +122,29 @@ class Tenancy:
             self.session.worker.kill()
 
     def park_if_deciding(self) -> None:
-        """If the task waits for a decision, park it as soon as its whole process can be ended."""
+        """If the task waits for a decision, park it once all tasks of its process are quiet."""
         if self._awaits_decision and not self._is_parking and self.session.nursery is not None:
             self._is_parking = True
             self.session.nursery.start_soon(self._park_together)
 
     async def _park_together(self) -> None:
-        tries = 0
         while self._awaits_decision:
-            tries += 1
-            await self._pause(PARK_BACKOFF.pause_s(tries))
-            tenants = self.program.tenants() if self.may_park else ()
-            if all(tenant.may_park for tenant in tenants):
-                with suppress(PortRefused):  # the remaining tasks then wait in memory
-                    for tenant in tenants:
-                        tenant.park()
+            self._quiet_at_s = trio.current_time() + QUIET_S
+            call_ended = self._attempt.call_ended.watch()
+            while not call_ended.is_set() and self._awaits_decision:
+                with trio.move_on_after(QUIET_S):
+                    await call_ended.wait()
+                if not call_ended.is_set():
+                    self._park_if_quiet()
+        self._quiet_at_s = math.inf
         self._is_parking = False
 
-    async def _pause(self, seconds: float) -> None:
-        """Sleep, but only until the decision, because the task's result waits for this loop."""
-        with trio.move_on_after(seconds):
-            while self._awaits_decision:
-                await self._attempt.call_ended.watch().wait()
+    def _park_if_quiet(self) -> None:
+        tenants = self.program.tenants() if self.may_park else ()
+        if all(tenant.may_park for tenant in tenants):
+            with suppress(PortRefused):  # the remaining tasks then wait in memory
+                for tenant in tenants:
+                    tenant.park()
 
     async def wait_alone(self) -> None:
         """Return once the task has its process to itself, or never can. Raises ActFailed."""

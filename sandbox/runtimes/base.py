@@ -221,12 +221,16 @@ class Tenant(Protocol):
         """Whether a replay would fail the task, or repeat its SQL."""
 
     @property
+    def waiting_calls(self) -> int:
+        """The number of its host calls that only wait."""
+
+    @property
     def may_restart(self) -> bool:
         """Whether killing the process now would cut off none of its calls."""
 
     @property
     def may_park(self) -> bool:
-        """Whether the task only waits, for a decision among other things, and can be replayed."""
+        """Whether the task waits for a decision, can be replayed, and has long been quiet."""
 
     def is_due(self, *, is_wanted: bool) -> bool:
         """Return whether the task should be parked now, if its process has nothing else to do.

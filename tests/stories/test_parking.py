@@ -197,6 +197,23 @@ def test_waits_that_a_replay_would_harm_keep_their_processes(node):
     assert [out_of(task) for task in tasks.values()] == [True, True, "yes"]
 
 
+def test_decision_parks_a_task_only_after_its_other_coroutine_has_made_its_calls(node):
+    code = """
+    async def report():
+        await asyncio.sleep(1)
+        await akshi.task.ask_async("Also this?")
+
+    async def both():
+        await asyncio.wait_for(asyncio.gather(akshi.approval_async("Go on?"), report()), 3_600)
+
+    asyncio.run(both())
+    """
+    task = asking(node, code, "pooled")
+    wait_until(lambda: task.id in parked(node), "the task to be parked despite its timer")
+    task.cancel()
+    wait_until(lambda: task.info()["final"], "the cancellation")
+
+
 def test_coroutines_that_share_a_process_are_parked_together(node):
     tasks = [asking(node, letter, "shared") for letter in "abc"]
     wait_until(lambda: parked(node) >= {task.id for task in tasks}, "three parked tasks")

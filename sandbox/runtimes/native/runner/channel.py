@@ -78,7 +78,7 @@ class RunnerChannel:
         self._parser = AddressedParser(FrameKind.CALL, FrameKind.DONE)
         self._received: Iterator[tuple[str, bool, Frame]] = iter(())
         self._sending = trio.Lock()
-        self._open_calls = self._open_bytes = self._unread_chars = 0
+        self.open_calls = self._open_bytes = self._unread_chars = 0
         self._call_ended = Signal()
         self._given_up: dict[int, trio.Event] = {}  # for each open call, by the runner's number
         self._blocking: dict[int, float] = {}  # the start of each call that blocks the event loop
@@ -108,7 +108,7 @@ class RunnerChannel:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._deliver)
             while True:
-                while self._open_calls >= OPEN_CALLS_MAX or self._open_bytes >= OPEN_BYTES_MAX:
+                while self.open_calls >= OPEN_CALLS_MAX or self._open_bytes >= OPEN_BYTES_MAX:
                     await self._call_ended.watch().wait()
                 task_id, flag, frame = await self._receive()
                 task, step = self.table.find(task_id)
@@ -117,7 +117,7 @@ class RunnerChannel:
                     if task and flag:  # the call blocks the process's shared event loop
                         task.blocks = True
                         self._blocking[frame.number] = trio.current_time()
-                    self._open_calls += 1
+                    self.open_calls += 1
                     self._open_bytes += frame.size
                     given_up = self._given_up[frame.number] = trio.Event()
                     nursery.start_soon(self._answer, task_id, task, step, frame, given_up)
@@ -138,9 +138,10 @@ class RunnerChannel:
     async def is_idle(self) -> bool:
         """Ask whether the tasks have no timer or work of their own. The agent may never answer."""
         told = self._idleness_told.watch()
+        call_ended = self._call_ended.watch()
         await self._send(NO_TASK, IDLENESS)
         await told.wait()
-        return self._is_idle
+        return self._is_idle and not call_ended.is_set()  # a later result gives it work again
 
     async def _deliver(self) -> NoReturn:
         while True:
@@ -171,7 +172,7 @@ class RunnerChannel:
             raise ProtocolBroken("worker", why="the agent does not read the results of its calls")
         await self._send(task_id, Answer(call.number, result))
         self._unread_chars -= chars
-        self._open_calls -= 1
+        self.open_calls -= 1
         self._open_bytes -= call.size
         self._call_ended.notify()
 

@@ -162,7 +162,10 @@ class RunnerProcess(ProgramProcess):
         async def park(channel: RunnerChannel) -> None:
             # After a failed write, the remaining tasks wait in memory.
             with suppress(PortRefused, trio.BrokenResourceError):
-                if await channel.is_idle() and not self.is_ending and are_due():
+                is_idle = await channel.is_idle()
+                # A surplus call is on its way to its task's attempt, or its result is coming back.
+                is_idle &= channel.open_calls <= sum(task.waiting_calls for task in self.tenants())
+                if is_idle and not self.is_ending and are_due():
                     for tenant in self.tenants():
                         tenant.park()
                     self.on_room()  # at once, or other processes would make the same room
