@@ -43,6 +43,7 @@ from identity.errors import IdentityError, Malformed
 from identity.keys import Did
 from sandbox.pacing.rate import TokenBucket, charge
 from sandbox.pacing.signal import Signal
+from sandbox.pacing.time_slice import time_slice
 from sync.engine import SyncEngine, TakenMessages
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreFull, StoreUnreadable
 from sync.hook import Hook
@@ -54,7 +55,7 @@ from sync.tasks.events import StartAttempt
 log = structlog.get_logger()
 
 LOCAL_MESSAGES_MAX = 1_024  # queued messages to this node itself; the engine retries the rest
-# Time budget per event loop step. Sync messages get more expensive as journals grow, and an agent
+# CPU time per event loop step. Sync messages get more expensive as journals grow, and an agent
 # can send its own node any number of large tasks.
 TURN_S = 0.005
 WINDOW_S = 0.002  # Measured: a longer window adds more latency than it saves in commits.
@@ -201,11 +202,9 @@ class MessageRouter:
             self._engine.wake()
         if self._local:
             # Half for verifying signatures, half for applying.
-            until_s = time.perf_counter() + TURN_S / 2
+            is_late = time_slice(TURN_S / 2)
             bodies = [(ENVELOPE, body) for body in self._local]
-            handled = self._engine.messages(
-                self._me, bodies, is_late=lambda: time.perf_counter() >= until_s
-            )
+            handled = self._engine.messages(self._me, bodies, is_late=is_late)
             for _ in range(handled):
                 self._local.popleft()
         if self._local:
@@ -360,11 +359,7 @@ class MessageRouter:
         """
         if len(messages) == 1 and messages[0][0] in self.on_message:
             return 1  # the engine would only commit an empty transaction
-        until_s = time.perf_counter() + TURN_S
-
-        def is_late() -> bool:
-            return time.perf_counter() >= until_s
-
+        is_late = time_slice(TURN_S)
         # Journal messages can be slow to process, so they are kept out of group commits.
         if messages[0][0] != ENVELOPE or not self.window.is_shared:
             return self._engine.messages(peer, messages, is_late=is_late)
@@ -536,7 +531,7 @@ class Change:
     make: Callable[[], object]
     result: object = None
     failure: Exception | None = None
-    used_s: float = 0.0  # time spent in `make`
+    used_s: float = 0.0  # CPU time spent in `make`
 
 
 def commit_together(
@@ -554,9 +549,9 @@ def commit_together(
         with engine.transaction():
             for change in waiting:
                 made += 1
-                began_s = time.perf_counter()
+                began_s = time.thread_time()
                 change.result = change.make()
-                change.used_s = time.perf_counter() - began_s
+                change.used_s = time.thread_time() - began_s
                 if is_late():
                     break
     except Exception as failure:  # Even a bug must reach only the caller whose change raised it.
@@ -648,9 +643,8 @@ class CommitWindow:
 
     def _commit_some(self) -> int:
         """Commit as many changes as fit in one event loop step, and return their count."""
-        late_s = time.perf_counter() + TURN_S
         changes = [change for change, _ in self._waiting]
-        made = commit_together(self._engine, changes, is_late=lambda: time.perf_counter() >= late_s)
+        made = commit_together(self._engine, changes, is_late=time_slice(TURN_S))
         for _, caller in self._waiting[:made]:
             trio.lowlevel.reschedule(caller)
         del self._waiting[:made]

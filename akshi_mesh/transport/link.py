@@ -48,6 +48,7 @@ from akshi_mesh.transport.wire import (
 from sandbox.formats.plain_text import replace_unprintable
 from sandbox.pacing.rate import TURN_MS, LoopShare
 from sandbox.pacing.socket_stream import FastSocketStream
+from sandbox.pacing.time_slice import time_slice
 
 PING_AFTER_S: Final = 20.0  # idle time before a ping is sent
 QUIET_CHECK_S: Final = 5.0  # on a quiet link, a ping follows a message sent after this idle time
@@ -452,8 +453,7 @@ class Link:
         began_s = time.thread_time()
         # Many small records are expensive. Decrypt for half the time slice, and leave the other
         # half for dispatching.
-        until_s = time.perf_counter() + _TURN_S / 2
-        messages = reader.feed(data, is_late=lambda: time.perf_counter() >= until_s)
+        messages = reader.feed(data, is_late=time_slice(_TURN_S / 2))
         if self._partial_since is not None:
             self._note_delay(now - self._partial_since)
         if not reader.is_partial:

@@ -51,6 +51,7 @@ async def test_changes_of_one_window_share_a_commit(
     autojump_clock: Clock,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    monkeypatch.setattr(time, "thread_time", lambda: 0.0)
     monkeypatch.setattr(time, "perf_counter", lambda: 0.0)  # otherwise, they may need two turns
     commits, ids = node.mesh.commits, list[bytes]()
 
@@ -189,6 +190,7 @@ async def test_slow_changes_yield_to_event_loop(
     window: CommitWindow, monkeypatch: pytest.MonkeyPatch, mock_clock: MockClock
 ) -> None:
     now_s, turn, made_in = 0.0, 0, list[int]()
+    monkeypatch.setattr(time, "thread_time", lambda: now_s)
     monkeypatch.setattr(time, "perf_counter", lambda: now_s)
 
     def change() -> None:

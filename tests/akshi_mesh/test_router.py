@@ -72,6 +72,7 @@ async def test_messages_to_self_yield_to_event_loop(
             turns[rounds] += handled
             return handled
 
+    monkeypatch.setattr(time, "thread_time", lambda: now_s)
     monkeypatch.setattr(time, "perf_counter", lambda: now_s)
     router = MessageRouter(me=ME)
     router.connect(cast(SyncEngine, Engine()), cast(Links, None), cast(TaskRunner, None))

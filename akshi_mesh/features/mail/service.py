@@ -1,12 +1,10 @@
 """Pass incoming mail to the engine, and report when all mailboxes have been read."""
 
 import math
-import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
-from functools import partial
 from typing import Final, NoReturn
 
 import structlog
@@ -29,6 +27,7 @@ from akshi_mesh.transport.limits import StrangerLogLimit
 from akshi_mesh.transport.mail_message import MailCipher, MailMessage
 from identity.errors import Malformed
 from sandbox.pacing.rate import settle
+from sandbox.pacing.time_slice import time_slice
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
@@ -215,7 +214,7 @@ class MailService:
     async def _hand_over(self, peer: bytes, mail: MailMessage) -> None:
         left = mail.envelopes
         while left and self.trust.is_trusted(peer):
-            is_late = partial(_is_past, time.perf_counter() + TURN_S)
+            is_late = time_slice(TURN_S)
             left = left[self.mesh.receive_mail(peer, mail.hello, left, is_late=is_late) :]
             self._held.set()
             await settle()
@@ -239,10 +238,6 @@ class MailService:
     def _note(self, why: str) -> None:
         if self._lines.may_write(why, trio.current_time()):
             log.warning("mail.refused", why=why)
-
-
-def _is_past(until_s: float) -> bool:
-    return time.perf_counter() >= until_s
 
 
 def build(node: NodeContext) -> MailService:

@@ -2,7 +2,6 @@
 
 import math
 import re
-import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
@@ -25,6 +24,7 @@ from akshi_mesh.features.task.operations import (
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.router import TURN_S
 from sandbox.pacing.signal import Signal
+from sandbox.pacing.time_slice import time_slice
 from sync.clock import Moment
 from sync.errors import OutboxFull, ResultGone, UnknownTask
 from sync.tasks.dialogue import compact
@@ -79,7 +79,7 @@ class BulkTasks:
             raise BadRequest("each message needs a `message_id`")
         submissions: list[Submission] = []
         while len(submissions) < len(messages):
-            until_s = time.perf_counter() + TURN_S
+            is_late = time_slice(TURN_S)
             with self.node.mesh.transaction():
                 # If a task left before the fsync, a power cut could erase it without a trace.
                 self.node.database.require_flush()
@@ -87,7 +87,7 @@ class BulkTasks:
                     submissions.append(
                         self._store(template, message, only_known=only_known, prefetch=prefetch)
                     )
-                    if time.perf_counter() >= until_s:
+                    if is_late():
                         break
             await trio.lowlevel.checkpoint()
         return {
@@ -144,7 +144,7 @@ class BulkTasks:
                 await self._wait(stages, count=min(count, len(wanted)), gather_s=gather_s)
         found = CollectedTasks(ended=[], missing=missing, for_person=0, why="", hint="")
         results_chars = 0
-        until_s = time.perf_counter() + TURN_S
+        is_late = time_slice(TURN_S)
         for task_id in [key for key, stage in stages.items() if explain or stage == "ended"]:
             with suppress(UnknownTask):  # it was just deleted, which the next call reports
                 view = self.node.mesh.tasks.views.get(task_id, "sent")
@@ -153,9 +153,9 @@ class BulkTasks:
                 elif results_chars < RESULTS_CHARS_MAX:
                     results_chars += len(view.result or "")
                     found["ended"].append(self._ended(view))
-            if time.perf_counter() >= until_s:
+            if is_late():
                 await trio.lowlevel.checkpoint()
-                until_s = time.perf_counter() + TURN_S
+                is_late = time_slice(TURN_S)
         return found
 
     async def _wait(self, stages: dict[bytes, SentStage], *, count: int, gather_s: float) -> None:

@@ -1,0 +1,21 @@
+import time
+
+import pytest
+
+from sandbox.pacing.time_slice import time_slice
+
+
+@pytest.mark.parametrize(
+    ("cpu_s", "wall_s", "is_over"),
+    [
+        pytest.param(0.5, 0.5, False, id="begun"),
+        pytest.param(1, 1, True, id="computed"),
+        pytest.param(0.5, 3, False, id="preempted"),
+        pytest.param(0, 4, True, id="stalled"),
+    ],
+)
+def test_slice_counts_cpu_time_up_to_a_limit_on_the_wall_clock(cpu_s, wall_s, is_over):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(time, "thread_time", iter([10, 10 + cpu_s]).__next__)
+        patch.setattr(time, "perf_counter", iter([70, 70 + wall_s]).__next__)
+        assert time_slice(1)() is is_over
