@@ -28,7 +28,7 @@ help:
 demo: $(RUNTIME) ## show trust, sandboxing, crash recovery and offline sync on three real nodes
 	@$(BIN)/akshi-node testnet tour
 
-quick: lint ## check style and types, and run the tests that your change affects
+quick: lint ## check style and types, run the tests that your change affects, and name further targets
 	$(BIN)/mypy
 	$(BIN)/python -m tests.quick
 

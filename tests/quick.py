@@ -1,9 +1,11 @@
 """`make quick`: run the tests that mirror or import the changed files.
 
 A change is what differs from the branch `main`, or from the commit in BASE, committed or not.
-Stories and the proofs run only if their own file has changed.
+Stories and the proofs run only if their own file has changed. At the end, this names the slower
+targets that the change needs.
 """
 
+import fnmatch
 import os
 import re
 import subprocess
@@ -11,6 +13,7 @@ import sys
 from functools import cache
 from pathlib import Path
 
+from tests import deciding
 from tests.conftest import job_of
 
 ROOT = Path(__file__).parent.parent
@@ -21,6 +24,22 @@ IMPORT = re.compile(r"(?m)^ *(?:from ([\w.]+) import (\([^)]*\)|.*)|import ([\w.
 
 IN_JAIL = re.compile(r'\bin_jail\("(\w+)"\)')  # imports a module of ACP_CLIENT as a jail does
 ACP_CLIENT = "sandbox.runtimes.native.in_jail.acp"
+
+# The targets that `make test` and `make test-all` do not cover, with the paths that need them.
+FURTHER_TARGETS = {
+    "docs": ("*.md", "mkdocs.yml"),
+    "verify": ("sync/*", "identity/*", "sandbox/gate.py", "sandbox/rules/approvals.py", "*.tla"),
+    "simulate": ("sync/tasks/*", "sync/journal/*", "sync/engine*", "testnet/world/*"),
+    "test-releases": ("sync/messages.py", "sync/support.py", "akshi_mesh/transport/*"),
+    "test-frameworks": ("sandbox/jail/*", "sandbox/runtimes/native/*"),
+    "test-services": ("sandbox/postgres/*", "*/s3.py"),
+    "test-conformance": ("akshi_mesh/features/mcp/*",),
+    "test-libreoffice": ("akshi_mesh/commands/records/*", "akshi_mesh/cli/workbooks.py"),
+    "test-whisper": ("*transcri*",),
+    "test-microvm": ("sandbox/jail/*", "sandbox/microvm/*"),
+    "test-vms": ("sandbox/kernel/*", "sandbox/worker/*", "akshi_mesh/commands/service/*"),
+    "test-nat": ("akshi_mesh/transport/iroh*",),
+}
 
 
 def changed(base):
@@ -88,9 +107,29 @@ def _importers_by_module():
     return found
 
 
+def further_commands(names):
+    """Return the `make` commands to run before a change to these files is submitted."""
+    targets = [
+        target
+        for target, patterns in FURTHER_TARGETS.items()
+        if any(fnmatch.filter(names, pattern) for pattern in patterns)
+    ]
+    if deciding_files := " ".join(sorted(set(names) & set(deciding.FILES))):
+        targets += ["coverage", f'mutation ONLY="{deciding_files}"']
+    return [f"make {target}" for target in ("test", "test-all", *targets)]
+
+
 def main():
     base = os.environ.get("BASE") or "main"
-    files = sorted({str(file) for name in changed(base) for file in tests_of(name)})
+    names = changed(base)
+    exit_code = run_tests(names, base)
+    if names:
+        print("Before you submit this change, also run:", *further_commands(names), sep="\n  ")
+    return exit_code
+
+
+def run_tests(names, base):
+    files = sorted({str(file) for name in names for file in tests_of(name)})
     if not files:
         print(f"no tests belong to what has changed since {base}; name another commit with BASE=…")
         return 0

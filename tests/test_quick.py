@@ -1,5 +1,6 @@
 """`make quick` finds the tests of a changed file."""
 
+import fnmatch
 import re
 from pathlib import Path
 
@@ -50,3 +51,23 @@ def test_every_source_file_selects_all_tests_that_import_it():
 
 def test_story_tests_are_not_selected():
     assert Path("tests/stories/test_fleet.py") not in quick.tests_of("testnet/fleet.py")
+
+
+def test_further_commands_follow_from_the_changed_paths():
+    assert quick.further_commands(["bench/idle.py"]) == ["make test", "make test-all"]
+    assert quick.further_commands(["docs/faq.md", "sandbox/gate.py"])[2:] == [
+        "make docs",
+        "make verify",
+        "make coverage",
+        'make mutation ONLY="sandbox/gate.py"',
+    ]
+
+
+def test_each_further_target_exists_and_each_of_its_patterns_matches_a_file():
+    makefile = (quick.ROOT / "Makefile").read_text()
+    paths = [*quick.ROOT.glob("*"), *quick.ROOT.glob("docs/spec/tla/*")]
+    paths += [path for package in quick.PACKAGES for path in (quick.ROOT / package).rglob("*.py")]
+    names = [str(path.relative_to(quick.ROOT)) for path in paths]
+    for target, patterns in quick.FURTHER_TARGETS.items():
+        assert f"\n{target}:" in makefile
+        assert [pattern for pattern in patterns if not fnmatch.filter(names, pattern)] == []
