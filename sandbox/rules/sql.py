@@ -1,8 +1,13 @@
-"""The SQL that guests may use, and the protocol for talking to their database process.
+"""Check a guest's SQL statements, and define the protocol that carries them to its database.
 
-Only listed functions are allowed. A task is replayed after a crash and must get the same results,
-so no listed function depends on time, randomness, earlier calls or the SQLite version. Functions
-that can run for seconds without interruption, such as json_patch, are also excluded.
+An agent's database runs in a jailed process of its own, so that SQLite never parses a hostile
+statement or file inside the node. A statement takes this path:
+
+1. The node checks only its types and sizes (`read_statement`), and sends it to the process.
+2. The process lets SQLite parse it, and refuses what `sql_allowlist.py` does not list.
+3. The process encodes the rows as JSON (`json_row`, `json_table`), which the node passes on.
+
+`sandbox/agents/databases.py` explains how a task's changes commit, with `HIDDEN_TABLE`.
 
     node                              process
       [verb, argument, …] ──────────▶
@@ -43,158 +48,6 @@ DATABASE_MB_MAX = 1 << 20
 Value = None | int | float | str | bytes
 
 _INTEGER_MAX = 1 << 63
-
-# Names match SQLite's function list. ALTER TABLE calls the `sqlite_` functions internally, and
-# SQLite rejects any other use of them.
-FUNCTIONS = frozenset(
-    {
-        "->",
-        "->>",
-        "abs",
-        "acos",
-        "acosh",
-        "asin",
-        "asinh",
-        "atan",
-        "atan2",
-        "atanh",
-        "avg",
-        "ceil",
-        "ceiling",
-        "char",
-        "coalesce",
-        "concat",
-        "concat_ws",
-        "cos",
-        "cosh",
-        "count",
-        "cume_dist",
-        "degrees",
-        "dense_rank",
-        "exp",
-        "first_value",
-        "floor",
-        "format",
-        "glob",
-        "group_concat",
-        "hex",
-        "if",
-        "ifnull",
-        "iif",
-        "instr",
-        "json",
-        "json_array",
-        "json_array_insert",
-        "json_array_length",
-        "json_error_position",
-        "json_extract",
-        "json_group_array",
-        "json_group_object",
-        "json_insert",
-        "json_object",
-        "json_pretty",
-        "json_quote",
-        "json_remove",
-        "json_replace",
-        "json_set",
-        "json_type",
-        "json_valid",
-        "lag",
-        "last_value",
-        "lead",
-        "length",
-        "like",
-        "likelihood",
-        "likely",
-        "ln",
-        "log",
-        "log10",
-        "log2",
-        "lower",
-        "ltrim",
-        "max",
-        "median",
-        "min",
-        "mod",
-        "nth_value",
-        "ntile",
-        "nullif",
-        "octet_length",
-        "percent_rank",
-        "percentile",
-        "percentile_cont",
-        "percentile_disc",
-        "pi",
-        "pow",
-        "power",
-        "printf",
-        "quote",
-        "radians",
-        "rank",
-        "replace",
-        "round",
-        "row_number",
-        "rtrim",
-        "sign",
-        "sin",
-        "sinh",
-        "sqrt",
-        "string_agg",
-        "substr",
-        "substring",
-        "sum",
-        "tan",
-        "tanh",
-        "total",
-        "trim",
-        "trunc",
-        "typeof",
-        "unhex",
-        "unicode",
-        "unistr",
-        "unistr_quote",
-        "unlikely",
-        "upper",
-        "zeroblob",
-        "sqlite_rename_table",
-        "sqlite_rename_column",
-        "sqlite_rename_test",
-        "sqlite_rename_quotefix",
-        "sqlite_drop_column",
-        "sqlite_drop_constraint",
-        "sqlite_fail",
-        "sqlite_add_constraint",
-        "sqlite_find_constraint",
-    }
-) | {
-    ROOM,
-    "match",
-    "bm25",
-    "highlight",
-    "snippet",  # of FTS5
-    "vec_add",
-    "vec_bit",
-    "vec_distance_cosine",
-    "vec_distance_hamming",
-    "vec_distance_l1",
-    "vec_distance_l2",
-    "vec_f32",
-    "vec_int8",
-    "vec_length",
-    "vec_normalize",
-    "vec_quantize_binary",
-    "vec_quantize_int8",
-    "vec_slice",
-    "vec_sub",
-    "vec_to_json",
-    "vec_type",
-}
-# fmt: on
-
-MODULES = frozenset({"fts5", "fts5vocab", "vec0"})  # virtual table modules that a guest may use
-
-# Of the built-in table-valued functions, only the JSON readers are allowed.
-TABLE_FUNCTIONS = frozenset({"json_each", "json_tree"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -314,9 +167,9 @@ class SqlLimits(NamedTuple):
 
 
 class Verb(IntEnum):
-    """Request types from the node to the database process. The comments list their arguments."""
+    """The node's requests. A comment lists the arguments, or the `value` of the response."""
 
-    OPEN = 1  # limits, durability, forgets, idle_s: the first message, once; no answer
+    OPEN = 1  # limits, durability, forgets, idle_s: the first message, once; no response
     QUERY = 2  # task, sql, parameters
     EXECUTE = 3  # task, sql, parameters, rows
     COMMIT = 4  # task, result; value: as for COUNTER

@@ -21,15 +21,13 @@ from sandbox.errors import ActFailed, FaultCode
 from sandbox.rules.sql import (
     COLUMNS_MAX,
     FORMAT,
-    FUNCTIONS,
     HIDDEN_TABLE,
-    MODULES,
     PARAMETERS_MAX,
     ROOM,
     SQL_BYTES_MAX,
-    TABLE_FUNCTIONS,
     VALUE_BYTES_MAX,
 )
+from sandbox.rules.sql_allowlist import FUNCTIONS, MODULES, TABLE_FUNCTIONS
 from sandbox.worker import sql_vectors
 
 PAGE_BYTES = 4_096

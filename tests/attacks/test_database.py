@@ -8,7 +8,8 @@ import apsw
 import pytest
 
 from sandbox.errors import ActFailed, FaultCode
-from sandbox.rules.sql import FUNCTIONS, HIDDEN_TABLE
+from sandbox.rules.sql import HIDDEN_TABLE
+from sandbox.rules.sql_allowlist import FUNCTIONS
 from tests.attacks.sql_guest import TASK, Guest
 
 

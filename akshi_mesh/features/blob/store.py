@@ -2,8 +2,23 @@
 
     begin ──▶ upload ── last chunk ──▶ blob with a CID and a holder ── no holder ──▶ removed
 
-A holder is a task or uploader with a reference to the blob. A blob without one is being written or
+A blob is a message part that is too large for an envelope. It is stored in rows of `PIECE_BYTES`,
+so that no step of the event loop reads, writes or deletes much at once. It counts against the quota
+of an *account*, such as the peer that sent it.
+
+A *holder* is a task or uploader with a reference to the blob. A blob is only ever found through a
+holder (`find`), so knowing a CID gives no access. A blob without a holder is being written or
 deleted. It cannot be read, and is cleaned up after a crash, unless its download can resume.
+
+Three things keep a blob, and `sweep` deletes a blob that has none of them:
+
+- A stored task holds it (`_NEEDS`). For a `TEMPORARY` blob, that task must be unfinished.
+- It is pinned, or *fresh* (`keep`). A pin lives in memory, and covers the time from the start of an
+  upload until a task refers to the blob.
+- It is an interrupted download (`begin_fetch`), for `FETCH_KEPT_MS`.
+
+A full quota is stricter (`_make_room`). It also evicts the blobs of finished tasks, interrupted
+downloads, and pinned blobs that were marked with `allow_eviction`.
 """
 
 import hashlib
@@ -222,11 +237,13 @@ class BlobStore:
                 f"upload rejected: the data does not match {upload.cid}, its declared content hash",
             )
         # Every row except the last holds a full chunk, so `read` can find an offset by division.
-        first, waiting = divmod(upload.offset, PIECE_BYTES)
-        new = upload.tail[len(upload.tail) - waiting :] + data
+        # The bytes of a partial chunk wait in `tail` until later data completes the chunk.
+        first_piece, waiting_bytes = divmod(upload.offset, PIECE_BYTES)
+        unstored = upload.tail[len(upload.tail) - waiting_bytes :] + data
+        ready_bytes = len(unstored) if cid else len(unstored) - end % PIECE_BYTES
         with self._db.transaction():
-            for at in range(0, len(new) if cid else len(new) - end % PIECE_BYTES, PIECE_BYTES):
-                row = number, first + at // PIECE_BYTES, new[at : at + PIECE_BYTES]
+            for piece, start in enumerate(range(0, ready_bytes, PIECE_BYTES), first_piece):
+                row = number, piece, unstored[start : start + PIECE_BYTES]
                 self._db.execute("INSERT INTO blob_pieces VALUES (?, ?, ?)", row)
             if cid:
                 name = TEMPORARY + cid if upload.account.startswith(TEMPORARY) else cid
@@ -350,6 +367,7 @@ class BlobStore:
             has_room = account_bytes + size <= account_bytes_max
             if has_room and node_bytes + size <= NODE_BYTES_MAX:
                 return
+            # If only the node's quota is full, any account's blobs may go. False sorts first.
             sql = """
                 SELECT number FROM blobs WHERE ? OR account = ?
                 ORDER BY account NOT GLOB ?,
@@ -380,6 +398,7 @@ class BlobStore:
                 raise PortRefused(FaultCode.BUDGET_EXCEEDED, why)
 
     async def _remove(self, number: int) -> None:
+        """Make a blob unreachable, and then delete its chunks a few at a time."""
         self.release(number)
         with self._db.transaction():
             self._db.execute("DELETE FROM blob_holders WHERE blob = ?", (number,))

@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from sandbox.errors import ActFailed, MalformedInput
 from sandbox.rules.sql import (
-    FUNCTIONS,
     PARAMETERS_MAX,
     SQL_BYTES_MAX,
     Statement,
@@ -16,6 +15,7 @@ from sandbox.rules.sql import (
     json_table,
     read_statement,
 )
+from sandbox.rules.sql_allowlist import FUNCTIONS
 from tests.sandbox.fakes import arrived
 
 
