@@ -20,7 +20,7 @@ import re
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -28,7 +28,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
-import click
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
@@ -129,12 +128,11 @@ class Library:
         return f"{self.name} {self.version}"
 
 
-def install_libraries(source: Path) -> None:
+def install_libraries(source: Path, *, confirm: Callable[[str], bool] | None = None) -> None:
     """Install the dependencies that the Python agent at `source` declares.
 
-    Does nothing if the agent has no third-party imports. On a terminal, the user must confirm newly
-    resolved libraries. Otherwise there is no prompt, since libraries only get the agent's own
-    permissions.
+    Does nothing if the agent has no third-party imports. `confirm` asks the user about newly
+    resolved libraries. A script needs none, since libraries only get the agent's own permissions.
 
     Raises:
         UsageError: a library cannot be found, or cannot run in an agent.
@@ -173,7 +171,7 @@ def install_libraries(source: Path) -> None:
         _warn_of_old_versions(wanted, libraries)
         if wanted.lock.file:
             diagnostics.note(f"using the versions pinned in {wanted.lock.file}")
-        _confirm_install(libraries)
+        _confirm_install(libraries, confirm)
         pins = [f"{lib.name}=={lib.version} --hash=sha256:{lib.digest}\n" for lib in libraries]
         locked = "".join([made_for, *pins])
     lines = locked.splitlines(keepends=True)
@@ -343,13 +341,11 @@ def _warn_of_old_versions(requirements: Requirements, chosen: Sequence[Library])
             )
 
 
-def _confirm_install(libraries: Sequence[Library]) -> None:
+def _confirm_install(libraries: Sequence[Library], confirm: Callable[[str], bool] | None) -> None:
     named = ", ".join(map(str, libraries))
-    if not sys.stdin.isatty():
+    if confirm is None:
         diagnostics.note(f"installing {named}")
-    elif not click.confirm(
-        f"Allow the agent to use the libraries {named}?", default=False, err=True
-    ):
+    elif not confirm(f"Allow the agent to use the libraries {named}?"):
         raise UsageError("installation was declined, but the agent needs these libraries")
 
 

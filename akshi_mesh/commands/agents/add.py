@@ -29,6 +29,7 @@ from akshi_mesh.authoring.specs import COMPILED, Allowed
 from akshi_mesh.authoring.trial import USE_RUNNER, TriedProgram, try_agent, try_program
 from akshi_mesh.cli import output
 from akshi_mesh.cli.agent_choices import Choices
+from akshi_mesh.cli.confirmation import terminal_confirmation
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
 from akshi_mesh.commands.agents.allow import asked_budget, config_path, note_missing_model
@@ -106,7 +107,7 @@ def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAg
                 "the settings in .env will not apply in the WebAssembly sandbox; put those that "
                 "the agent needs in its code, and store keys with `secrets set`"
             )
-        install_libraries(source)
+        install_libraries(source, confirm=terminal_confirmation())
         code = read_source(source)
         cid = code.cid
         uses = _uses(source, code, trial_minimum(session))

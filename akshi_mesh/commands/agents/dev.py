@@ -10,6 +10,7 @@ import click
 from click.core import ParameterSource
 
 from akshi_mesh.cli.arguments import given_json
+from akshi_mesh.cli.confirmation import terminal_confirmation
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
@@ -179,7 +180,7 @@ def _install(
             require_jail(session.last_config())
         return 2
     with LibraryAdvice(session, source, 1, spec.name if spec else "").on_errors():
-        install_libraries(source)
+        install_libraries(source, confirm=terminal_confirmation())
     return 1
 
 

@@ -7,6 +7,7 @@ from akshi_mesh.authoring.environments.store import CodeStore
 from akshi_mesh.authoring.libraries import imported_modules, install_libraries
 from akshi_mesh.authoring.runner import install_code, require_jail, try_import
 from akshi_mesh.authoring.trial import try_agent
+from akshi_mesh.cli.confirmation import terminal_confirmation
 from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
 from akshi_mesh.commands.agents.allow import config_path
@@ -34,7 +35,7 @@ def prepare_reload(session: Session, agent: str, tier: int | None, *, has_trial:
             if has_trial:
                 try_import(spec, code)
         elif spec.is_python:
-            install_libraries(source)
+            install_libraries(source, confirm=terminal_confirmation())
         # A running node tries the code itself, but cannot give advice about libraries.
         is_node_enough = session.home.is_held() and spec.tier == before.tier
         if (

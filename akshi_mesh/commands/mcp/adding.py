@@ -154,6 +154,20 @@ class _Terminal(Dialog):
             network = "may use the network" if "network" in table else "has no network (--network)"
             output.print_lines(f"it {network}")
 
+    def confirm(self, question: str, *, default: bool = False) -> bool:
+        return click.confirm(question, default=default, err=True)
+
+    def choose[ChoiceT: str](
+        self, question: str, choices: Sequence[ChoiceT], *, default: ChoiceT
+    ) -> ChoiceT:
+        choice: ChoiceT = click.prompt(
+            question, type=click.Choice(choices), default=default, err=True
+        )
+        return choice
+
+    def ask_secret(self, question: str) -> str:
+        return str(click.prompt(question, hide_input=True, err=True))
+
     def piped_line(self) -> str:
         if self.can_ask:
             return ""

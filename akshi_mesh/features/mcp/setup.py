@@ -50,6 +50,20 @@ class Dialog:
     ) -> None:
         """Show a server that has started, and its tools. `reads` are those named as read-only."""
 
+    def confirm(self, question: str, *, default: bool = False) -> bool:
+        del question
+        return default
+
+    def choose[ChoiceT: str](
+        self, question: str, choices: Sequence[ChoiceT], *, default: ChoiceT
+    ) -> ChoiceT:
+        del question, choices
+        return default
+
+    def ask_secret(self, question: str) -> str:
+        del question
+        return ""
+
     def piped_line(self) -> str:
         return ""
 

@@ -6,8 +6,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-import click
-
 from akshi_mesh.features.mcp.setup import Dialog
 
 GIT_S: Final = 10.0
@@ -45,7 +43,7 @@ def author_variables(
         who = f"{author['NAME']} <{author['EMAIL']}>"
         if yes or not dialog.can_ask:
             dialog.note(f"the server will commit as {who}, from your git configuration")
-        elif not click.confirm(f"Allow the server to commit as {who}?", default=True, err=True):
+        elif not dialog.confirm(f"Allow the server to commit as {who}?", default=True):
             return {}
     roles = ("AUTHOR", "COMMITTER")
     return {f"GIT_{role}_{part}": value for role in roles for part, value in author.items()}

@@ -11,8 +11,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import get_args
 
-import click
-
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.mcp.adding.recipe import is_placeholder
 from akshi_mesh.features.mcp.setup import Dialog
@@ -92,8 +90,7 @@ class PathRights:
         elif self.dialog.can_ask:
             also = "it" if folder == to_read else folder
             question = escape_text(f"Allow the server to read {to_read}, or also write {also}?")
-            choices = click.Choice(["read", "write", "no"])
-            answer = click.prompt(question, type=choices, default="read", err=True)
+            answer = self.dialog.choose(question, ["read", "write", "no"], default="read")
         else:
             flags = f"--read {shlex.quote(to_read)} or --write {shlex.quote(folder)}"
             words = f"allow it to read {to_read} or write {folder}"
@@ -169,8 +166,7 @@ def world(
     if not dialog.can_ask:
         return "both"
     question = "Does the server access your own data, the public web, or both?"
-    choices = click.Choice(get_args(World))
-    answer: World = click.prompt(question, type=choices, default="both", err=True)
+    answer: World = dialog.choose(question, get_args(World), default="both")
     return answer
 
 
@@ -178,7 +174,7 @@ def _asked(name: str, dialog: Dialog, options: str) -> str:
     if not dialog.can_ask:
         remedy = dialog.remedy("replace the placeholder with the real value", options=options)
         raise UsageError(f"the server needs a value for {name}; {remedy}")
-    return str(click.prompt(escape_text(f"Value of {name}"), hide_input=True, err=True)).strip()
+    return dialog.ask_secret(escape_text(f"Value of {name}")).strip()
 
 
 def _looks_like_path(word: str) -> bool:

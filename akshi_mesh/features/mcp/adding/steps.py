@@ -16,8 +16,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-import click
-
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
 from akshi_mesh.config.toml_text import KeyPath
@@ -248,7 +246,7 @@ class _Entry:
         network = new.network or (
             self._dialog.can_ask
             and not new.yes
-            and click.confirm("Allow the server to use the network?", err=True)
+            and self._dialog.confirm("Allow the server to use the network?")
         )
         if new.world not in (None, "both") and not network:
             remedy = self._dialog.remedy("leave it set to both", options="omit --world")
@@ -447,7 +445,7 @@ def proposed_reads(
         return []
     dialog.note(f"the server says that these tools are read-only: {', '.join(proposed)}")
     question = "Allow them without approval, and ask before every other tool?"
-    is_agreed = yes or (dialog.can_ask and click.confirm(question, err=True))
+    is_agreed = yes or (dialog.can_ask and dialog.confirm(question))
     return proposed if is_agreed else None
 
 
