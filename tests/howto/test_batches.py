@@ -1,4 +1,4 @@
-"""The guide to batches runs the support tickets example as it is written."""
+"""The README of the support tickets example works as it is written."""
 
 import os
 from contextlib import ExitStack
@@ -11,15 +11,15 @@ from tests.promises import world
 
 pytestmark = pytest.mark.slow
 
-PAGE = Page.read(ROOT / "docs" / "howto" / "batches.md")
+PAGE = Page.read(ROOT / "examples" / "tickets" / "README.md")
 
 
 @pytest.mark.parametrize("name", ["triage.py", "tickets.csv"])
-def test_guide_shows_the_examples_files(name):
+def test_readme_shows_the_examples_files(name):
     assert PAGE.files[name] == (ROOT / "examples" / "tickets" / name).read_text()
 
 
-def test_guide_works_as_written(monkeypatch):
+def test_readme_works_as_written(monkeypatch):
     monkeypatch.setenv("PATH", f"{ROOT / '.venv/bin'}{os.pathsep}{os.environ['PATH']}")
     ports, reserved = ports_for([PAGE])
     with world.directory() as directory, ExitStack() as stack:

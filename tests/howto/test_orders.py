@@ -1,4 +1,4 @@
-"""The guide to orders works as it is written, with psycopg and two nodes."""
+"""The orders example works as it is written, with psycopg and two nodes."""
 
 import pytest
 
@@ -11,4 +11,4 @@ pytestmark = [pytest.mark.slow("services"), needs_postgres]
 
 
 def test_orders_guide_books_one_order(monkeypatch):
-    orders_guide.follow(Page.read(ROOT / "docs/howto/orders.md"), monkeypatch)
+    orders_guide.follow(Page.read(ROOT / "examples/orders/README.md"), monkeypatch)

@@ -1,4 +1,4 @@
-"""The guide to workflows shows the code of examples/claims, whose README and tests work."""
+"""The guide to workflows works as written, as do the README and tests of examples/claims."""
 
 import re
 import shutil
@@ -14,10 +14,19 @@ from tests.howto.workbench import ROOT, workbench_for
 pytestmark = pytest.mark.slow
 
 EXAMPLE = ROOT / "examples/claims"
+GUIDE = ROOT / "docs/howto/workflows.md"
+
+
+@pytest.mark.job("extended")
+def test_guide_builds_and_tests_a_workflow_between_two_nodes(monkeypatch):
+    page = Page.read(GUIDE, "Build a workflow between two nodes", "Test it without a node")
+    with workbench_for(page, monkeypatch) as (bench, _, _):
+        for step in page.steps:
+            bench.do(step)
 
 
 def test_guide_shows_the_examples_workflow():
-    guide = (ROOT / "docs/howto/workflows.md").read_text()
+    guide = Page.read(GUIDE, "Call APIs and other nodes").text
     code = re.findall(r"```python\n(.*?)```", guide, re.S)[0]
     assert "def answer" in code
     assert (EXAMPLE / "insurer/claims.py").read_text().endswith(code)

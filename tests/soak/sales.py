@@ -1,6 +1,6 @@
 """The agent that waits for a decision, and the checks of its sales.
 
-The seller follows docs/howto/orders.md: a step, a decision, and another step. Each step inserts a
+The seller follows examples/orders: a step, a decision, and another step. Each step inserts a
 row into PostgreSQL, which no restore can undo.
 """
 
