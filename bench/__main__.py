@@ -56,6 +56,7 @@ from bench import (
     streams,
     sync_costs,
     table,
+    task_cost,
     transfers,
     tree_cleanup,
     waiting_tasks,
@@ -64,6 +65,7 @@ from bench import (
 from bench.figure import NO_GOAL, Promise, Sample, as_json
 from bench.peers import contest
 from bench.promises import PROMISES
+from bench.turns import Turns
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -90,7 +92,7 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _long_promises(options: argparse.Namespace) -> Sequence[Promise]:
+def _long_promises(options: argparse.Namespace, turns: Turns) -> Sequence[Promise]:
     return (
         *distance.promises(options.long),
         *slow_links.promises(options.long),
@@ -105,7 +107,6 @@ def _long_promises(options: argparse.Namespace) -> Sequence[Promise]:
         agent_memory.PROMISE,
         *libraries.promises(options.long, options.rounds),
         *postgres.promises(options.long, options.rounds),
-        *orders.promises(options.long, options.rounds),
         *record_reads.promises(options.long, options.rounds),
         *s3.promises(options.long),
         *scale.promises(options.long),
@@ -127,6 +128,9 @@ def _long_promises(options: argparse.Namespace) -> Sequence[Promise]:
         *transfers.PROMISES,
         *week.PROMISES,
         *copies.promises(options.long),
+        # These come last, because their servers keep running and would disturb the others.
+        *orders.promises(turns, options.long, options.rounds),
+        *task_cost.promises(turns, options.long, options.rounds),
     )
 
 
@@ -153,7 +157,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 *files.promises(options.long or 1.0, options.rounds),
             )
         elif options.long:
-            promises = _long_promises(options)
+            promises = _long_promises(options, Turns(running))
         wanted = set(options.only or [promise.key for promise in promises])
         if unknown := wanted - {promise.key for promise in promises}:
             parser.error(f"unknown benchmark {sorted(unknown)[0]!r}")

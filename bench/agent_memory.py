@@ -18,7 +18,6 @@ from typing import Final
 
 import pypdfium2
 
-from bench.batches import FORK_PER_TASK
 from bench.figure import Promise, Sample
 from bench.local_node import temporary_directory
 from bench.peers import contest
@@ -27,6 +26,7 @@ from testnet.processes import COMMAND, NodeProcess, agent, running_nodes
 
 POLL_S: Final = 0.25
 MORE_AGENTS: Final = 8
+FORK_PER_TASK: Final = "0d406cc91"  # version 0.11, which forks for each task
 _HELLO: Final = "def answer(task):\n    return task.text\n"
 _PYTHON: Final = '[[agents]]\nname = "{name}"\nsource = "{folder}/hello.py"\n'
 _NATIVE: Final = """[[agents]]

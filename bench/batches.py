@@ -1,4 +1,4 @@
-"""Compare `task map` on a pool of two workers with Celery, and with `ask` on the previous release.
+"""Measure how `task map` on a pool of two workers waits and scales, and a single task's latency.
 
 Each measurement starts its own servers, warms them up, and then runs one client process on a file
 of inputs. CPU time covers every process, and both times include the client's startup.
@@ -12,32 +12,30 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import cache, partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from akshi_mesh.features.agents import operations as agent_operations
 from akshi_mesh.features.trust import operations as trust
 from bench.figure import Promise, Sample
 from bench.local_node import cpu_s, temporary_directory, tree_cpu_s
 from bench.peers import contest, model
 from bench.peers.orders import TEXT
-from bench.peers.programs import conda_program
 from bench.previous_release import RELEASE, command_at
+from bench.queues import WORKERS, running_celery
 from bench.real_work import AGENTS, WAIT, model_server
-from testnet.processes import COMMAND, NodeProcess, Testnet, wait_for
+from bench.turns import REAPED_S
+from testnet.processes import COMMAND, NodeProcess, Testnet
 
 TASKS: Final = 2_000
 WARM_UP_TASKS: Final = 32
-WORKERS: Final = ("one", "two")
 WAITING_AT_ONCE: Final = 64
 WAITING_TASKS: Final = 320  # for the comparison with the previous release: five full windows
 SINGLE_TASKS: Final = 200
 POLL_S: Final = 0.02
-REAPED_S: Final = 0.3  # a child's CPU time is added to its parent's only once it is reaped
-FORK_PER_TASK: Final = "0d406cc91"  # version 0.11, which forks for each task
-REDIS: Final = "redis-server=8.8.0"
 
 ClientCommand = Callable[[Path], Sequence[str | Path]]  # runs the inputs in a file
 Contestant = Callable[[Path, str], AbstractContextManager[ClientCommand]]  # takes an agent's name
@@ -53,46 +51,58 @@ class BatchCost(NamedTuple):
 
 @contextmanager
 def running_pool(
-    folder: Path, agent: str, command: Sequence[str] = COMMAND
+    folder: Path, agents: Mapping[str, str], command: Sequence[str] = COMMAND
 ) -> Iterator[list[NodeProcess]]:
-    """Yield a sender, followed by the members of its pool `@workers`."""
-    (folder / agent).mkdir()
-    source = shutil.copy(AGENTS / f"{agent}.py", folder / agent)
-    config = (
-        '[[router.routes]]\nname = "m"\nprovider = "openai"\nmodel = "m"\n'
-        f'base_url = "{os.environ[model.URL_VARIABLE]}"\n'
-        f'[[agents]]\nname = "{agent}"\nsource = "{source}"\n'
-        "capabilities = { inference = true }\n"
-    )
+    """Yield a sender, followed by the members of its pool `@workers`.
+
+    `agents` has each agent's name, and the lines of runtime.toml that follow its `source`.
+    """
+    config = ""
+    for agent, settings in agents.items():
+        (folder / agent).mkdir()
+        source = shutil.copy(AGENTS / f"{agent}.py", folder / agent)
+        config += f'[[agents]]\nname = "{agent}"\nsource = "{source}"\n{settings}'
     sender = NodeProcess.create("sender", folder / "sender", "")
     workers = [NodeProcess.create(name, folder / name, config) for name in WORKERS]
     for node in (sender, *workers):
         node.command = command
     with Testnet([sender, *workers]).running():
         for worker in workers:
-            worker.client.call(trust.add, sender.did, caps=["inference"])
+            worker.client.call(trust.add, sender.did, caps=["http_fetch", "inference"])
             sender.client.call(trust.add, worker.did, tags=["workers"])
-            sender.client.ask(f"{worker.name}/{agent}", "wait 0")
+            for agent in agents:
+                while worker.client.call(agent_operations.show, agent)["state"] == "starting":
+                    time.sleep(REAPED_S)
         yield [sender, *workers]
+
+
+def map_command(sender: NodeProcess, agent: str, inputs: Path, *flags: str) -> list[str | Path]:
+    """Return the command that runs `inputs` on the pool, and writes the results beside them."""
+    command = [*sender.command, "--home", str(sender.home.path), "task", "map", f"@workers/{agent}"]
+    return [*command, inputs, "--output", inputs.with_suffix(".jsonl"), *flags]
+
+
+def check_results(inputs: Path) -> None:
+    """Check that each task of `map_command` returned its input."""
+    results = inputs.with_suffix(".jsonl").read_text().splitlines()
+    assert [json.loads(line)["text"] for line in results] == inputs.read_text().splitlines()
 
 
 @contextmanager
 def _with_map(folder: Path, agent: str, akshi: Sequence[str] = COMMAND) -> Iterator[ClientCommand]:
-    jobs = ["--jobs", str(WAITING_AT_ONCE)] if agent == "prompter" else []
-    with running_pool(folder, agent, akshi) as (sender, *_):
-        command = [*akshi, "--home", str(sender.home.path), "task", "map", f"@workers/{agent}"]
-        yield lambda inputs: [*command, inputs, "--output", inputs.with_suffix(".jsonl"), *jobs]
+    settings = ""
+    flags: Sequence[str] = ()
+    if agent == "prompter":
+        settings = (
+            "capabilities = { inference = true }\n"
+            '[[router.routes]]\nname = "m"\nprovider = "openai"\nmodel = "m"\n'
+            f'base_url = "{os.environ[model.URL_VARIABLE]}"\n'
+        )
+        flags = ("--jobs", str(WAITING_AT_ONCE))
+    with running_pool(folder, {agent: settings}, akshi) as (sender, *_):
+        yield lambda inputs: map_command(sender, agent, inputs, *flags)
     for inputs in folder.glob("*.txt"):
-        results = inputs.with_suffix(".jsonl").read_text().splitlines()
-        assert [json.loads(line)["text"] for line in results] == inputs.read_text().splitlines()
-
-
-@contextmanager
-def _with_ask(folder: Path, agent: str) -> Iterator[ClientCommand]:
-    release = command_at(RELEASE, contest.ENVIRONMENTS)
-    script = contest.ROOT / "bench/peers/with_ask.py"
-    with running_pool(folder, agent, release) as (sender, *_):
-        yield lambda inputs: [release[0], script, sender.home.path, f"@workers/{agent}", inputs]
+        check_results(inputs)
 
 
 @contextmanager
@@ -100,35 +110,6 @@ def with_celery(folder: Path, agent: str) -> Iterator[ClientCommand]:
     threads = ["--pool", "threads", "--concurrency", str(WAITING_AT_ONCE // len(WORKERS))]
     with running_celery(folder, "celery", threads if agent == "prompter" else []) as client:
         yield lambda inputs: [*client, agent, inputs]
-
-
-@contextmanager
-def running_celery(folder: Path, contestant: str, options: Sequence[str]) -> Iterator[list[str]]:
-    """Start Redis and two workers with `options`, and yield the command of their client."""
-    socket = folder / "redis.sock"
-    python = ["env", f"BENCH_REDIS_URL=redis+socket://{socket}", contest.environment(contestant)]
-    module = f"bench.peers.with_{contestant}"
-    worker = [*python, "-m", "celery", "--app", module, "worker", *options]
-    with ExitStack() as running:
-
-        def start(name: str, *command: str | Path) -> None:
-            log = running.enter_context((folder / f"{name}.log").open("w"))
-            process = subprocess.Popen(command, cwd=contest.ROOT, stdout=log, stderr=log)
-            running.callback(running.enter_context(process).terminate)
-
-        def are_ready() -> bool:
-            ping = [*python, "-m", "celery", "--app", module, "inspect", "ping"]
-            replies = subprocess.run(ping, cwd=contest.ROOT, capture_output=True, check=False)
-            return replies.stdout.count(b"pong") == len(WORKERS)
-
-        durable = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
-        redis = shutil.which("redis-server") or conda_program(REDIS)
-        start("redis", redis, "--port", "0", "--unixsocket", socket, "--dir", folder, *durable)
-        wait_for(socket.exists, "Redis")
-        for name in WORKERS:
-            start(name, *worker, "--hostname", name)
-        wait_for(are_ready, "Celery's workers")
-        yield [*python, "-m", module]
 
 
 def measure(contestant: Contestant, agent: str, count: int) -> BatchCost:
@@ -176,12 +157,12 @@ def _latencies(count: int) -> dict[str, Sample]:
     Both releases run at the same time and take turns, so that background load affects them equally.
     """
     commands = {"now": COMMAND, "before": command_at(RELEASE, contest.ENVIRONMENTS)}
-    with temporary_directory() as folder, model_server() as url, ExitStack() as running:
-        os.environ[model.URL_VARIABLE] = url
+    with temporary_directory() as folder, ExitStack() as running:
         senders = []
         for name, command in commands.items():
             (folder / name).mkdir()
-            senders.append(running.enter_context(running_pool(folder / name, "plain", command))[0])
+            pool = running_pool(folder / name, {"plain": ""}, command)
+            senders.append(running.enter_context(pool)[0])
 
         def took_ms(sender: NodeProcess, target: str) -> float:
             time.sleep(POLL_S)  # the other release finishes its commits
@@ -201,8 +182,6 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
     count = round(TASKS * scale)
     small = partial(measure, _with_map, "plain", count)
     large = partial(measure, _with_map, "plain", 10 * count)
-    with_ask = partial(measure, _with_ask, "plain", count)
-    celery_small = partial(measure, with_celery, "plain", count)
     waiting = partial(measure, _with_map, "prompter", count)
     celery_waiting = partial(measure, with_celery, "prompter", count)
 
@@ -212,10 +191,6 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
     def few_waiting_before() -> BatchCost:
         release = command_at(RELEASE, contest.ENVIRONMENTS)
         return measure(partial(_with_map, akshi=release), "prompter", few)
-
-    def small_with_forks() -> BatchCost:
-        release = command_at(FORK_PER_TASK, contest.ENVIRONMENTS)
-        return measure(partial(_with_map, akshi=release), "plain", count)
 
     def latency(target: str) -> Sample:
         return _latencies(round(SINGLE_TASKS * scale))[target]
@@ -236,11 +211,6 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
 
     waiting_vs_release = partial(median, "elapsed_s", few_waiting, few_waiting_before)
     return (
-        Promise("map_cpu_vs_ask", "ms", 0.9, 0.5, partial(median, "cpu_ms", small, with_ask)),
-        Promise(
-            "map_cpu_vs_forks", "ms", 0.7, 0.5, partial(median, "cpu_ms", small, small_with_forks)
-        ),
-        Promise("map_cpu_vs_celery", "ms", 3, 1.5, partial(median, "cpu_ms", small, celery_small)),
         Promise(
             "map_waiting_vs_celery",
             "s",

@@ -13,7 +13,6 @@ import statistics
 import time
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -70,7 +69,7 @@ def promises(scale: float, rounds: int) -> list[Promise]:
         Promise("consumer_start_vs_echo", "ms", 5.0, 2.0, _measure_start),
     ]
     return [
-        *(replace(promise, measure=partial(promise.median, rounds)) for promise in repeated),
+        *(promise.as_median(rounds) for promise in repeated),
         Promise("consumer_time_growth", "µs", 1.3, 1.0, partial(growth, "entry_us")),
         Promise("consumer_memory_growth", "MiB", 1.3, 1.0, partial(growth, "peak_mib")),
     ]

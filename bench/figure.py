@@ -2,7 +2,9 @@
 
 import json
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Self
 
 ROUNDS = 3  # The best round counts, because other load can only slow a run down.
 NO_GOAL = 1e9  # Marks a benchmark that is informational and has no target.
@@ -48,6 +50,10 @@ class Promise:
         samples = [self.measure() for _ in range(rounds)]
         samples.sort(key=lambda sample: sample.ratio, reverse=self.bigger_is_better)
         return samples[rounds // 2]
+
+    def as_median(self, rounds: int) -> Self:
+        """Return this benchmark with the median of `rounds` samples as its one measurement."""
+        return replace(self, measure=partial(self.median, rounds))
 
     def kept_by(self, sample: Sample) -> bool:
         if self.must == NO_GOAL:

@@ -13,7 +13,6 @@ import random
 import subprocess
 import sys
 import time
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -48,7 +47,7 @@ def promises(scale: float, rounds: int) -> list[Promise]:
         Promise("photos_vs_syncthing", "s", 2.5, 1.5, partial(_photos, round(1_000 * MB * scale))),
         Promise("file_memory_growth", "MiB", 1.2, 1.0, partial(_memory_growth, scale)),
     ]
-    return [replace(promise, measure=partial(promise.median, rounds)) for promise in single]
+    return [promise.as_median(rounds) for promise in single]
 
 
 def _write_random(path: Path, size_bytes: int) -> None:

@@ -12,7 +12,6 @@ import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -20,11 +19,12 @@ from urllib.request import urlopen
 
 from akshi_mesh.features.trust import operations as trust
 from bench import batches
-from bench.batches import WARM_UP_TASKS, WORKERS, ClientCommand, cost_of
+from bench.batches import WARM_UP_TASKS, ClientCommand, cost_of
 from bench.figure import Promise, Sample
 from bench.local_node import temporary_directory
 from bench.node_commands import run_command
 from bench.peers import contest
+from bench.queues import WORKERS, running_celery
 from bench.real_work import AGENTS
 from identity.files import replace_file
 from testnet.processes import COMMAND, NodeProcess, Testnet
@@ -101,7 +101,7 @@ def _measure_embeddings(tasks: int) -> Sample:
             ours = cost_of(client, warm_up, inputs)
         os.environ["BENCH_AGENT"] = str(source)
         expected = folder / "celery.jsonl"
-        with batches.running_celery(folder, "celery_embeddings", ["--concurrency=1"]) as celery:
+        with running_celery(folder, "celery_embeddings", ["--concurrency=1"]) as celery:
             baseline = cost_of(lambda path: [*celery, path, expected], warm_up, inputs)
         with inputs.with_suffix(".akshi.jsonl").open() as results, expected.open() as others:
             for result, other in zip(results, others, strict=True):
@@ -203,4 +203,4 @@ def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
         Promise("start_with_libraries", "s", 1.2, 1, _measure_start),
         Promise("mounted_parquet_vs_python", "s", 1.2, 1, _measure_mount),
     )
-    return tuple(replace(promise, measure=partial(promise.median, rounds)) for promise in single)
+    return tuple(promise.as_median(rounds) for promise in single)

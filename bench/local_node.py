@@ -115,17 +115,21 @@ def echo(*, is_python: bool) -> str:
     return f'[[agents]]\nname = "echo"\nsource = {source}\n' if is_python else agent("echo")
 
 
-def process_tree(pid: int) -> list[int]:
-    """Return `pid` and all its descendants. Linux only."""
-    found = [pid]
+def children_of(pid: int) -> set[int]:
+    """Return the children of all threads of `pid`. Linux only."""
+    found = set[int]()
     threads = list[Path]()
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         threads = list(Path(f"/proc/{pid}/task").iterdir())
     for thread in threads:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            for child in (thread / "children").read_text().split():
-                found += process_tree(int(child))
+            found.update(map(int, (thread / "children").read_text().split()))
     return found
+
+
+def process_tree(pid: int) -> list[int]:
+    """Return `pid` and all its descendants. Linux only."""
+    return [pid, *(found for child in sorted(children_of(pid)) for found in process_tree(child))]
 
 
 def tree_sum(measure: Callable[[int], float], pid: int) -> float:

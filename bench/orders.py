@@ -1,23 +1,27 @@
-"""Measure orders that read the stock, decide and write a row, beside the same steps on DBOS.
+"""Measure orders that read, decide and write a row, beside DBOS, Restate and the previous release.
 
     client ──▶ node "retailer" ══ link ══ node "supplier" ── jail ──▶ PostgreSQL
     client ──▶ uvicorn with DBOS ───────────────────────────────────▶ PostgreSQL
+    client ──▶ Restate's server ──▶ Hypercorn with Restate's SDK ───▶ PostgreSQL
 
-CPU time covers every process, including the client and PostgreSQL. The two sides take turns with
-one server, and each is stopped while the other runs. Both use TLS and SCRAM, and survive a power
-loss.
+CPU time covers a contestant's processes, the client and PostgreSQL. The contestants take turns
+with one database server, except that Restate has its own, in a network namespace. All use TLS and
+SCRAM, and survive a power loss.
 """
 
+import itertools
+import json
 import os
 import random
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from dataclasses import dataclass, replace
-from functools import partial
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import cache, partial
 from importlib import import_module
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -26,21 +30,25 @@ from akshi_mesh.client import Client
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.trust import operations as trust
-from bench.batches import REAPED_S
 from bench.figure import NO_GOAL, Promise, Sample
-from bench.local_node import process_tree, temporary_directory, tree_cpu_s, unshared_pss_mb
+from bench.local_node import process_tree, temporary_directory, unshared_pss_mb
 from bench.node_commands import pid_of, run_command
 from bench.peers import contest
-from bench.peers.programs import JsonServer
+from bench.peers.programs import JsonServer, run_isolated
+from bench.previous_release import RELEASE, command_at
 from bench.real_work import AGENTS, SENDERS
-from testnet.processes import NodeProcess, Testnet
+from bench.restate_server import install_restate, running_restate
+from bench.turns import Servers, Turns
+from testnet.processes import COMMAND, NodeProcess, Testnet
 
-ORDERS: Final = 400
+ORDERS: Final = 200
 WAITING_ORDERS: Final = 300
 APPROVED_ORDERS: Final = 40  # fewer, because each starts a process
 WARM_UP_ORDERS: Final = 40
 WAIT_S: Final = 1_800.0
 _AGENT: Final = "supplier/seller"
+# PostgreSQL refuses to run as root, which is the only user of the isolated namespace.
+_WITHOUT_ROOT: Final = ("unshare", "--map-user=1000", "--map-group=1000")
 _SETUP: Final = """
 GRANT CREATE ON DATABASE shop TO clerk;  -- for DBOS's schema
 ALTER SYSTEM SET fsync = on;
@@ -48,6 +56,7 @@ SELECT pg_reload_conf();
 """
 
 Work = Callable[[Sequence[str]], None]  # books the orders with these numbers
+_SERIALS: Final = itertools.count()  # A workflow with a known number would not run again.
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +65,10 @@ class _Firms:
     supplier: NodeProcess
 
     def run(self, numbers: Sequence[str]) -> None:
+        if numbers[0].startswith("ask"):
+            self.approve(self.park(numbers))
+            return
+
         def share(numbers: Sequence[str]) -> None:
             client = Client.at(self.retailer.home)
             for number in numbers:
@@ -100,7 +113,8 @@ def _password() -> str:
 
 
 @contextmanager
-def _firms(server: Any) -> Iterator[_Firms]:
+def _firms(server: Any, commit: str | None = None) -> Iterator[_Firms]:
+    """Run two nodes of `commit`, or of the work tree."""
     with temporary_directory() as folder:
         source = folder / "seller"
         source.mkdir()
@@ -109,6 +123,8 @@ def _firms(server: Any) -> Iterator[_Firms]:
         (source / "requirements.txt").write_text("\n".join(contest.REQUIREMENTS["psycopg"]))
         retailer = NodeProcess.create("retailer", folder / "retailer", "")
         supplier = NodeProcess.create("supplier", folder / "supplier", "")
+        command = command_at(commit, contest.ENVIRONMENTS) if commit else COMMAND
+        retailer.command = supplier.command = command
         run_command(supplier, "agents", "add", str(source), "--name", "seller", "--tier", "2")
         grant = ("postgres:shop", "--url", server.url("clerk"), "--url-env", "DATABASE_URL")
         run_command(supplier, "agents", "allow", "seller", *grant, typed=_password())
@@ -118,25 +134,54 @@ def _firms(server: Any) -> Iterator[_Firms]:
 
 
 @contextmanager
-def _dbos(server: Any) -> Iterator[Callable[[str, Sequence[str]], None]]:
-    """Yield a function that requests an action of `with_dbos_orders` for each of some orders."""
+def _akshi(turns: Turns, commit: str | None = None) -> Iterator[Work]:
+    with _firms(turns.started(_database), commit) as firms:
+        yield firms.run
+
+
+def _login(server: Any) -> dict[str, str]:
+    return os.environ | {"DATABASE_URL": server.url("clerk"), "PGPASSWORD": _password()}
+
+
+@contextmanager
+def _dbos(turns: Turns) -> Iterator[Work]:
+    variables = _login(turns.started(_database))
     command = [contest.environment("dbos"), "-m", "bench.peers.with_dbos_orders"]
-    variables = os.environ | {"DATABASE_URL": server.url("clerk"), "PGPASSWORD": _password()}
     with subprocess.Popen(
         command, cwd=contest.ROOT, env=variables, stdout=subprocess.PIPE, text=True
     ) as process:
         assert process.stdout is not None, "the stream was opened as a pipe"
         try:
             url = next(line for line in process.stdout if line.startswith("http://"))
+            post = partial(_post, urlsplit(url).port or 0)
 
-            def share(action: str, numbers: Sequence[str]) -> None:
-                client = JsonServer(urlsplit(url).port or 0, "")
-                for number in numbers:
-                    client.call("POST", f"/{action}/{number}")
+            def run(numbers: Sequence[str]) -> None:
+                if numbers[0].startswith("ask"):
+                    post("/start/{}", numbers)
+                    post("/approve/{}", _shuffled(numbers))
+                else:
+                    post("/run/{}", numbers)
 
-            yield lambda action, numbers: _in_threads(partial(share, action), numbers)
+            yield run
         finally:
             process.kill()
+
+
+@contextmanager
+def _restate(turns: Turns) -> Iterator[Work]:
+    with running_restate(_login(turns.started(_database))) as port:
+        yield partial(_post, port, "/order/{}/run")
+
+
+def _post(port: int, path: str, numbers: Sequence[str]) -> None:
+    """Post to `path` once for each order, with its number in place of `{}`."""
+
+    def share(numbers: Sequence[str]) -> None:
+        client = JsonServer(port, "")
+        for number in numbers:
+            client.call("POST", path.format(number))
+
+    _in_threads(share, numbers)
 
 
 def _in_threads(share: Work, numbers: Sequence[str]) -> None:
@@ -145,7 +190,7 @@ def _in_threads(share: Work, numbers: Sequence[str]) -> None:
 
 
 def _numbers(prefix: str, count: int) -> list[str]:
-    return [f"{prefix}-{number}" for number in range(count)]
+    return [f"{prefix}-{next(_SERIALS)}" for _ in range(count)]
 
 
 def _shuffled(numbers: Sequence[str]) -> list[str]:
@@ -165,44 +210,15 @@ def _check_rows(server: Any, numbers: Sequence[str]) -> None:
     assert sorted(rows) == sorted(numbers), f"{len(rows)} rows for {len(numbers)} orders"
 
 
-def _cpu_ms(server: Any, warm_up: Work, work: Work, numbers: Sequence[str]) -> float:
-    """Return the CPU time of this process and its descendants for each order of `work`."""
+def _cpu_ms(turns: Turns, servers: Servers[Work], prefix: str, count: int) -> float:
+    """Return the CPU time for each of `count` orders whose numbers start with `prefix`."""
+    run = turns.started(servers)
     first = _numbers("first", WARM_UP_ORDERS)
-    warm_up(first)
-    time.sleep(REAPED_S)
-    before_s = tree_cpu_s(os.getpid())
-    work(numbers)
-    time.sleep(REAPED_S)
-    used_s = tree_cpu_s(os.getpid()) - before_s
-    booked = [number for number in numbers if not number.startswith("empty")]
-    _check_rows(server, [*first, *booked])
-    return 1e3 * used_s / len(numbers)
-
-
-def _measure_cpu(prefix: str, count: int) -> Sample:
-    """Compare tasks whose numbers start with `prefix` with whole orders on DBOS."""
-    with _database() as server:
-        with _firms(server) as firms:
-            ours = _cpu_ms(server, firms.run, firms.run, _numbers(prefix, count))
-        with _dbos(server) as request:
-            run = partial(request, "run")
-            return Sample(ours, _cpu_ms(server, run, run, _numbers("rule", count)))
-
-
-def _measure_approved_cpu(count: int) -> Sample:
-    numbers = _numbers("ask", count)
-    with _database() as server:
-        with _firms(server) as firms:
-            ours = _cpu_ms(server, firms.run, lambda sent: firms.approve(firms.park(sent)), numbers)
-        with _dbos(server) as request:
-
-            def start_and_approve(sent: Sequence[str]) -> None:
-                request("start", sent)
-                request("approve", _shuffled(sent))
-
-            return Sample(
-                ours, _cpu_ms(server, partial(request, "run"), start_and_approve, numbers)
-            )
+    numbers = _numbers(prefix, count)
+    run(first)
+    used_s = turns.cpu_s(partial(run, numbers), servers, _database)
+    _check_rows(turns.started(_database), first if prefix == "empty" else [*first, *numbers])
+    return 1e3 * used_s / count
 
 
 def _is_without_agent_process(node_pid: int) -> bool:
@@ -229,18 +245,47 @@ def _measure_memory(count: int) -> Sample:
     return Sample(waiting_mib, none_mib)
 
 
-def promises(scale: float, rounds: int) -> tuple[Promise, ...]:
+def promises(turns: Turns, scale: float, rounds: int) -> tuple[Promise, ...]:
     """Return these benchmarks. Each CPU time is the median of `rounds` pairs of measurements."""
-    instant = partial(_measure_cpu, "rule", round(ORDERS * scale))
-    empty = partial(_measure_cpu, "empty", round(ORDERS * scale))
-    approved = partial(_measure_approved_cpu, round(APPROVED_ORDERS * scale))
+    ours = partial(_akshi, turns)
+    release = partial(_akshi, turns, RELEASE)
+    dbos = partial(_dbos, turns)
+
+    @cache
+    def restate_ms() -> Iterator[float]:
+        install_restate()
+        return iter(run_isolated(__name__, round(ORDERS * scale), rounds, prefix=_WITHOUT_ROOT))
+
+    def versus_restate() -> Sample:
+        return Sample(_cpu_ms(turns, ours, "rule", round(ORDERS * scale)), next(restate_ms()))
+
+    def versus(baseline: Servers[Work], prefix: str = "rule") -> Callable[[], Sample]:
+        count = round((APPROVED_ORDERS if prefix == "ask" else ORDERS) * scale)
+        theirs = "rule" if prefix == "empty" else prefix
+        return lambda: Sample(
+            _cpu_ms(turns, ours, prefix, count), _cpu_ms(turns, baseline, theirs, count)
+        )
+
     memory = partial(_measure_memory, round(WAITING_ORDERS * scale))
     single = (
-        Promise("order_cpu_vs_dbos", "ms", 1.5, 0.5, instant),
-        Promise("empty_order_cpu_vs_dbos", "ms", NO_GOAL, NO_GOAL, empty),
-        Promise("approved_order_cpu_vs_dbos", "ms", NO_GOAL, NO_GOAL, approved),
+        Promise("order_cpu_vs_release", "ms", 1, 0.5, versus(release)),
+        Promise("order_cpu_vs_dbos", "ms", 1.5, 0.5, versus(dbos)),
+        Promise("order_cpu_vs_restate", "ms", NO_GOAL, NO_GOAL, versus_restate),
+        Promise("empty_order_cpu_vs_dbos", "ms", NO_GOAL, NO_GOAL, versus(dbos, "empty")),
+        Promise("approved_order_cpu_vs_dbos", "ms", NO_GOAL, NO_GOAL, versus(dbos, "ask")),
     )
     return (
-        *(replace(promise, measure=partial(promise.median, rounds)) for promise in single),
         Promise("waiting_orders_memory", "MiB", 1.2, 1, memory),
+        *(promise.as_median(rounds) for promise in single),
     )
+
+
+def _print_restate_ms(count: int, rounds: int) -> None:
+    with ExitStack() as running:
+        turns = Turns(running)
+        restate = partial(_restate, turns)
+        print(json.dumps([_cpu_ms(turns, restate, "rule", count) for _ in range(rounds)]))
+
+
+if __name__ == "__main__":
+    _print_restate_ms(*map(int, sys.argv[1:]))

@@ -6,6 +6,7 @@ if they are installed. The two take turns, so that they share no memory pages an
 affects them equally. The first start fills the caches and is not measured.
 """
 
+import os
 import statistics
 import time
 from dataclasses import dataclass
@@ -38,9 +39,12 @@ def _starts() -> list[tuple[_Start, _Start]]:
 
 def command_at(commit: str, directory: Path) -> tuple[str, ...]:
     """Install `commit` below `directory` unless it is there, and return its `akshi-node`."""
-    from tests.releases.nodes import installed  # The tests are available only in a source checkout.
+    checkout = directory / commit
+    # An ordinary user can run what root has installed, but cannot take the installer's lock.
+    if not checkout.exists() or os.access(checkout, os.W_OK):
+        from tests.releases.nodes import installed  # available only in a source checkout
 
-    checkout = installed(commit, under=directory)  # type: ignore[no-untyped-call]
+        installed(commit, under=directory)  # type: ignore[no-untyped-call]
     return (str(checkout / ".venv" / "bin" / "python"), *COMMAND[1:])
 
 

@@ -22,6 +22,7 @@ from bench.peers.orders import IN_FLIGHT, TEXT
 ROOT = Path(__file__).parents[2]
 ENVIRONMENTS = ROOT / ".venv-peers"
 CELERY = "celery[redis]==5.7.0"
+PSYCOPG = "psycopg[binary]==3.3.11"
 EMBEDDING_LIBRARIES = (
     "numpy==2.4.6",
     "onnxruntime==1.32.0",
@@ -35,8 +36,11 @@ REQUIREMENTS = {
     "celery": (CELERY,),
     "celery_embeddings": (CELERY, *EMBEDDING_LIBRARIES),
     "dbos": ("dbos==3.9.0", "httpx", "starlette", "uvicorn==0.54.0"),
+    "dramatiq": ("dramatiq[redis]==2.2.1", "hiredis"),
     "parquet": ("pyarrow==27.0.0",),
-    "psycopg": ("psycopg[binary]==3.3.11",),
+    "psycopg": (PSYCOPG,),
+    "restate": ("restate-sdk==1.5.5", "hypercorn==0.19.2", PSYCOPG),
+    "taskiq": ("taskiq[orjson,uv]==0.13.0", "taskiq-redis==1.2.4", "hiredis"),
     "uagents": ("uagents==0.26.1",),
 }
 CALLS = 320

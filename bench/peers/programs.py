@@ -4,7 +4,7 @@ import json
 import subprocess
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Final
@@ -28,9 +28,9 @@ def conda_program(package: str) -> Path:
     return path / "bin" / name
 
 
-def run_isolated(module: str, *arguments: object) -> Any:
+def run_isolated(module: str, *arguments: object, prefix: Sequence[str] = ()) -> Any:
     """Run a module in a network namespace that has only loopback, and decode its JSON output."""
-    command = [*leash(), *_ISOLATED, sys.executable, "-m", module, *map(str, arguments)]
+    command = [*leash(), *_ISOLATED, *prefix, sys.executable, "-m", module, *map(str, arguments)]
     return json.loads(subprocess.check_output(command, cwd=contest.ROOT))
 
 
@@ -48,11 +48,12 @@ class JsonServer:
 
     def __init__(self, port: int, authorization: str) -> None:
         self._connection = HTTPConnection("127.0.0.1", port)
-        self._headers = {"Authorization": authorization, "Content-Type": "application/json"}
+        self._headers = {"Authorization": authorization}
 
     def call(self, method: str, path: str, body: object = None) -> Any:
         data = None if body is None else json.dumps(body).encode()
-        self._connection.request(method, path, data, self._headers)
+        headers = self._headers | ({} if data is None else {"Content-Type": "application/json"})
+        self._connection.request(method, path, data, headers)
         response = self._connection.getresponse()
         answer = response.read()
         if response.status >= 300:

@@ -1,7 +1,4 @@
-"""Run a file of inputs with concurrent `ask` calls: ``python with_ask.py HOME TARGET FILE``.
-
-This is how a batch was run before `task map`, so it uses only the client of release 0.8.
-"""
+"""Run a file of inputs with `ask` calls: ``python with_ask.py HOME TARGET FILE AT_ONCE``."""
 
 import asyncio
 import sys
@@ -9,10 +6,8 @@ from pathlib import Path
 
 from akshi_mesh.client import connect
 
-IN_FLIGHT = 48  # with more, calls take turns on the client's connections, which costs CPU time
 
-
-async def main(home: str, target: str, texts: list[str]) -> None:
+async def main(home: str, target: str, texts: list[str], at_once: int) -> None:
     left = iter(texts)
     async with connect(home=home) as node:
 
@@ -20,8 +15,9 @@ async def main(home: str, target: str, texts: list[str]) -> None:
             for text in left:
                 assert await node.ask(target, text) == text
 
-        await asyncio.gather(*(ask_some() for _ in range(IN_FLIGHT)))
+        await asyncio.gather(*(ask_some() for _ in range(at_once)))
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1], sys.argv[2], Path(sys.argv[3]).read_text().splitlines()))
+    home, target, inputs, at_once = sys.argv[1:]
+    asyncio.run(main(home, target, Path(inputs).read_text().splitlines(), int(at_once)))

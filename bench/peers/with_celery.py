@@ -13,7 +13,9 @@ from celery import Celery, group
 
 from bench.peers import model
 
-app = Celery("bench", broker=os.environ["BENCH_REDIS_URL"], backend=os.environ["BENCH_REDIS_URL"])
+URL = f"redis+socket://{os.environ['BENCH_REDIS_SOCKET']}"
+
+app = Celery("bench", broker=URL, backend=URL)
 app.conf.task_acks_late = True
 app.conf.task_reject_on_worker_lost = True
 

@@ -55,10 +55,10 @@ def test_page_without_a_measured_row_keeps_its_machine():
 def test_each_published_row_is_one_benchmark_and_each_default_benchmark_has_a_row():
     pages = "".join(path.read_text() for path in table.PAGES)
     rows = Counter(row["key"] for row in table.ROW.finditer(pages))
-    others = (*_long_promises(argparse.Namespace(long=1, rounds=1)), *journals.promises(1, 1))
-    others += (*record_queries.promises(1, 1), *records_transfer.promises(1, 1))
-    others += (*consumers.promises(1, 1), *real_work.promises(Mock(), 1))
-    others += (*records.promises(1, 1), *files.promises(1, 1))
+    others = _long_promises(argparse.Namespace(long=1, rounds=1), Mock())
+    others += (*journals.promises(1, 1), *record_queries.promises(1, 1))
+    others += (*records_transfer.promises(1, 1), *consumers.promises(1, 1))
+    others += (*real_work.promises(Mock(), 1), *records.promises(1, 1), *files.promises(1, 1))
     default_keys = {promise.key for promise in PROMISES}
     assert default_keys <= set(rows) <= default_keys | {promise.key for promise in others}
     assert [key for key, count in rows.items() if count > 1] == []
