@@ -62,10 +62,10 @@ from bench import (
     waiting_tasks,
     week,
 )
+from bench.arena import Arena
 from bench.figure import NO_GOAL, Promise, Sample, as_json
 from bench.peers import contest
 from bench.promises import PROMISES
-from bench.turns import Turns
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -92,7 +92,7 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _long_promises(options: argparse.Namespace, turns: Turns) -> Sequence[Promise]:
+def _long_promises(options: argparse.Namespace, arena: Arena) -> Sequence[Promise]:
     return (
         *distance.promises(options.long),
         *slow_links.promises(options.long),
@@ -129,8 +129,8 @@ def _long_promises(options: argparse.Namespace, turns: Turns) -> Sequence[Promis
         *week.PROMISES,
         *copies.promises(options.long),
         # These come last, because their servers keep running and would disturb the others.
-        *orders.promises(turns, options.long, options.rounds),
-        *task_cost.promises(turns, options.long, options.rounds),
+        *orders.promises(arena, options.long, options.rounds),
+        *task_cost.promises(arena, options.long, options.rounds),
     )
 
 
@@ -157,7 +157,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 *files.promises(options.long or 1.0, options.rounds),
             )
         elif options.long:
-            promises = _long_promises(options, Turns(running))
+            promises = _long_promises(options, Arena(running))
         wanted = set(options.only or [promise.key for promise in promises])
         if unknown := wanted - {promise.key for promise in promises}:
             parser.error(f"unknown benchmark {sorted(unknown)[0]!r}")

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple
 
 from akshi_mesh.features.agents import operations as agent_operations
 from akshi_mesh.features.trust import operations as trust
+from bench.arena import REAPED_S
 from bench.figure import Promise, Sample
 from bench.local_node import cpu_s, temporary_directory, tree_cpu_s
 from bench.peers import contest, model
@@ -27,7 +28,6 @@ from bench.peers.orders import TEXT
 from bench.previous_release import RELEASE, command_at
 from bench.queues import WORKERS, running_celery
 from bench.real_work import AGENTS, WAIT, model_server
-from bench.turns import REAPED_S
 from testnet.processes import COMMAND, NodeProcess, Testnet
 
 TASKS: Final = 2_000

@@ -30,6 +30,7 @@ from akshi_mesh.client import Client
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.trust import operations as trust
+from bench.arena import Arena, Servers
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import process_tree, temporary_directory, unshared_pss_mb
 from bench.node_commands import pid_of, run_command
@@ -38,7 +39,6 @@ from bench.peers.programs import JsonServer, run_isolated
 from bench.previous_release import RELEASE, command_at
 from bench.real_work import AGENTS, SENDERS
 from bench.restate_server import install_restate, running_restate
-from bench.turns import Servers, Turns
 from testnet.processes import COMMAND, NodeProcess, Testnet
 
 ORDERS: Final = 200
@@ -134,8 +134,8 @@ def _firms(server: Any, commit: str | None = None) -> Iterator[_Firms]:
 
 
 @contextmanager
-def _akshi(turns: Turns, commit: str | None = None) -> Iterator[Work]:
-    with _firms(turns.started(_database), commit) as firms:
+def _akshi(arena: Arena, commit: str | None = None) -> Iterator[Work]:
+    with _firms(arena.started(_database), commit) as firms:
         yield firms.run
 
 
@@ -144,8 +144,8 @@ def _login(server: Any) -> dict[str, str]:
 
 
 @contextmanager
-def _dbos(turns: Turns) -> Iterator[Work]:
-    variables = _login(turns.started(_database))
+def _dbos(arena: Arena) -> Iterator[Work]:
+    variables = _login(arena.started(_database))
     command = [contest.environment("dbos"), "-m", "bench.peers.with_dbos_orders"]
     with subprocess.Popen(
         command, cwd=contest.ROOT, env=variables, stdout=subprocess.PIPE, text=True
@@ -168,8 +168,8 @@ def _dbos(turns: Turns) -> Iterator[Work]:
 
 
 @contextmanager
-def _restate(turns: Turns) -> Iterator[Work]:
-    with running_restate(_login(turns.started(_database))) as port:
+def _restate(arena: Arena) -> Iterator[Work]:
+    with running_restate(_login(arena.started(_database))) as port:
         yield partial(_post, port, "/order/{}/run")
 
 
@@ -210,14 +210,14 @@ def _check_rows(server: Any, numbers: Sequence[str]) -> None:
     assert sorted(rows) == sorted(numbers), f"{len(rows)} rows for {len(numbers)} orders"
 
 
-def _cpu_ms(turns: Turns, servers: Servers[Work], prefix: str, count: int) -> float:
+def _cpu_ms(arena: Arena, servers: Servers[Work], prefix: str, count: int) -> float:
     """Return the CPU time for each of `count` orders whose numbers start with `prefix`."""
-    run = turns.started(servers)
+    run = arena.started(servers)
     first = _numbers("first", WARM_UP_ORDERS)
     numbers = _numbers(prefix, count)
     run(first)
-    used_s = turns.cpu_s(partial(run, numbers), servers, _database)
-    _check_rows(turns.started(_database), first if prefix == "empty" else [*first, *numbers])
+    used_s = arena.cpu_s(partial(run, numbers), servers, _database)
+    _check_rows(arena.started(_database), first if prefix == "empty" else [*first, *numbers])
     return 1e3 * used_s / count
 
 
@@ -245,11 +245,11 @@ def _measure_memory(count: int) -> Sample:
     return Sample(waiting_mib, none_mib)
 
 
-def promises(turns: Turns, scale: float, rounds: int) -> tuple[Promise, ...]:
+def promises(arena: Arena, scale: float, rounds: int) -> tuple[Promise, ...]:
     """Return these benchmarks. Each CPU time is the median of `rounds` pairs of measurements."""
-    ours = partial(_akshi, turns)
-    release = partial(_akshi, turns, RELEASE)
-    dbos = partial(_dbos, turns)
+    ours = partial(_akshi, arena)
+    release = partial(_akshi, arena, RELEASE)
+    dbos = partial(_dbos, arena)
 
     @cache
     def restate_ms() -> Iterator[float]:
@@ -257,13 +257,13 @@ def promises(turns: Turns, scale: float, rounds: int) -> tuple[Promise, ...]:
         return iter(run_isolated(__name__, round(ORDERS * scale), rounds, prefix=_WITHOUT_ROOT))
 
     def versus_restate() -> Sample:
-        return Sample(_cpu_ms(turns, ours, "rule", round(ORDERS * scale)), next(restate_ms()))
+        return Sample(_cpu_ms(arena, ours, "rule", round(ORDERS * scale)), next(restate_ms()))
 
     def versus(baseline: Servers[Work], prefix: str = "rule") -> Callable[[], Sample]:
         count = round((APPROVED_ORDERS if prefix == "ask" else ORDERS) * scale)
         theirs = "rule" if prefix == "empty" else prefix
         return lambda: Sample(
-            _cpu_ms(turns, ours, prefix, count), _cpu_ms(turns, baseline, theirs, count)
+            _cpu_ms(arena, ours, prefix, count), _cpu_ms(arena, baseline, theirs, count)
         )
 
     memory = partial(_measure_memory, round(WAITING_ORDERS * scale))
@@ -282,9 +282,9 @@ def promises(turns: Turns, scale: float, rounds: int) -> tuple[Promise, ...]:
 
 def _print_restate_ms(count: int, rounds: int) -> None:
     with ExitStack() as running:
-        turns = Turns(running)
-        restate = partial(_restate, turns)
-        print(json.dumps([_cpu_ms(turns, restate, "rule", count) for _ in range(rounds)]))
+        arena = Arena(running)
+        restate = partial(_restate, arena)
+        print(json.dumps([_cpu_ms(arena, restate, "rule", count) for _ in range(rounds)]))
 
 
 if __name__ == "__main__":

@@ -19,13 +19,13 @@ from pathlib import Path
 from typing import Final
 
 from bench import queues
+from bench.arena import Arena, Servers
 from bench.batches import WARM_UP_TASKS, check_results, map_command, running_pool
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import temporary_directory
 from bench.peers import contest
 from bench.peers.orders import TEXT
 from bench.previous_release import RELEASE, command_at
-from bench.turns import Servers, Turns
 from bench.web_server import web_server
 from testnet.processes import COMMAND
 
@@ -91,7 +91,7 @@ def _queue(running: Callable[[Path], AbstractContextManager[Sequence[str]]]) -> 
         yield run
 
 
-def promises(turns: Turns, scale: float, rounds: int) -> tuple[Promise, ...]:
+def promises(arena: Arena, scale: float, rounds: int) -> tuple[Promise, ...]:
     """Return these benchmarks. Each reports the median of `rounds` pairs of measurements."""
     ours = partial(_akshi, None)
     release = partial(_akshi, RELEASE)
@@ -100,10 +100,10 @@ def promises(turns: Turns, scale: float, rounds: int) -> tuple[Promise, ...]:
     taskiq = partial(_queue, queues.running_taskiq)
 
     def cpu_ms(servers: Servers[_Run], workload: _Workload) -> float:
-        run = turns.started(servers)
+        run = arena.started(servers)
         run(replace(workload, tasks=WARM_UP_TASKS))
         scaled = replace(workload, tasks=round(workload.tasks * scale))
-        return 1e3 * turns.cpu_s(partial(run, scaled), servers) / scaled.tasks
+        return 1e3 * arena.cpu_s(partial(run, scaled), servers) / scaled.tasks
 
     def versus(baseline: Servers[_Run], workload: _Workload) -> Callable[[], Sample]:
         return lambda: Sample(cpu_ms(ours, workload), cpu_ms(baseline, workload))

@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
+from bench.arena import Arena
 from bench.local_node import cpu_s
-from bench.turns import Turns
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -37,26 +37,26 @@ def burn(process):
 
 def test_servers_start_once_and_stop_with_the_run():
     with ExitStack() as running:
-        turns = Turns(running)
-        process = turns.started(server)
-        assert turns.started(server) is process
+        arena = Arena(running)
+        process = arena.started(server)
+        assert arena.started(server) is process
         assert process.poll() is None
     assert process.poll() == 0
 
 
 def test_cpu_time_counts_only_the_used_servers():
     with ExitStack() as running:
-        turns = Turns(running)
+        arena = Arena(running)
 
         @contextmanager
         def dependent():
-            turns.started(server)
+            arena.started(server)
             with server() as process:
                 yield process
 
-        turns.started(dependent)
-        shared = turns.started(server)
+        arena.started(dependent)
+        shared = arena.started(server)
         work = partial(burn, shared)
-        unused_s = turns.cpu_s(work, dependent)
-        used_s = turns.cpu_s(work, dependent, server)
+        unused_s = arena.cpu_s(work, dependent)
+        used_s = arena.cpu_s(work, dependent, server)
         assert unused_s < cpu_s(shared.pid) / 4 < used_s

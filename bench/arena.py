@@ -14,7 +14,7 @@ REAPED_S: Final = 0.3  # a child's CPU time is added to its parent's only once i
 type Servers[HandleT] = Callable[[], AbstractContextManager[HandleT]]
 
 
-class Turns:
+class Arena:
     """Starts each contestant's servers at their first use, and stops them when `running` exits."""
 
     def __init__(self, running: ExitStack) -> None:
