@@ -8,7 +8,7 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 PACKAGES = ("akshi_mesh", "identity", "sandbox", "sync")
-GUIDES = ("backup-and-upgrade", "brokers", "monitoring", "nat", "port-forwarding", "service")
+GUIDES = ("backup-and-upgrade", "connections", "monitoring", "service")
 PAGES = ("troubleshooting", *(f"howto/{guide}" for guide in GUIDES))
 
 

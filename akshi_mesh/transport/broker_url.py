@@ -31,7 +31,10 @@ class BrokerUrl:
     def parse(cls, text: str) -> Self:
         """Read a URL, or raise MalformedAddress."""
         if "@" in text:
-            why = "a login belongs in the vault, not in the broker's URL; see docs/howto/brokers.md"
+            why = (
+                "a login belongs in the vault, not in the broker's URL; "
+                "see docs/howto/connections.md"
+            )
             raise MalformedAddress(f"…@{text.rpartition('@')[2]}", why=why)
         found = _URL.fullmatch(text)
         if found is None or found[1] not in _PORTS:

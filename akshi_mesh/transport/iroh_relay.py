@@ -52,7 +52,9 @@ PAUSE_MAX_S: Final = 30.0
 STABLE_S: Final = 30.0  # the backoff resets after the helper runs this long
 QUIC_PORT: Final = 7842  # where a relay with TLS tells an endpoint its public address
 _BUFFER_BYTES: Final = 1 << 20  # per stream socket; larger chunks cost the helper less CPU
-_AGAIN: Final = "the node restarts it automatically; for alternatives, see docs/howto/brokers.md"
+_AGAIN: Final = (
+    "the node restarts it automatically; for alternatives, see docs/howto/connections.md"
+)
 _NO_JAIL: Final = (
     'to get one, read the line "programs" of: akshi-node doctor; to do without it,'
     ' write minimum = "process" under [sandbox], then: akshi-node restart'

@@ -224,5 +224,5 @@ def lacks_leader(info: Mapping[str, Any]) -> bool:
 
 
 def _no_jetstream() -> MailRefused:
-    hint = "start it with: nats-server -js; for a leaf node, see docs/reference/mesh.md"
+    hint = "start it with: nats-server -js; for a leaf node, see docs/reference/connections.md"
     return MailRefused("the broker has no JetStream", hint=hint, code=ABSENT)

@@ -3,7 +3,7 @@
     body ── examine ──▶ PassedRequest ── the gate ──▶ body_for ──▶ the provider
 
 The node re-serializes the body, so the provider cannot interpret a duplicate key differently than
-we did. docs/reference/passed-requests.md lists every change that is made.
+we did. docs/spec/passed-requests.md lists every change that is made.
 """
 
 import hashlib

@@ -15,13 +15,15 @@ from typing import Any
 FENCE = re.compile(r"```(\w*)\n(.*?)^```$", re.S | re.M)
 NAMED = re.compile(r"`([\w./-]+)`[^`\n]*:$")
 PORT = re.compile(r"\b(?:127\.0\.0\.1|localhost):(\d+)\b")
+_MODEL_AND_CLIENT_PORTS = (
+    'model = "llama3.2"\n\n',
+    'model = "llama3.2"\nbase_url = "http://127.0.0.1:11434"\n\n[clients]\nport = 3211\n\n',
+)
 # The default addresses that a page relies on, as (its text, the same with the addresses). Tests
 # need them written out, so that they can swap each port for a free one.
 DEFAULT_ADDRESSES = {
-    "clients": (
-        'model = "llama3.2"\n\n',
-        'model = "llama3.2"\nbase_url = "http://127.0.0.1:11434"\n\n[clients]\nport = 3211\n\n',
-    ),
+    "connections": _MODEL_AND_CLIENT_PORTS,
+    "clients": _MODEL_AND_CLIENT_PORTS,  # the same example in the previous release
     "models": (
         "$ akshi-node models add llama.cpp\n",
         "$ akshi-node models add llama.cpp --url http://127.0.0.1:8080\n",

@@ -25,7 +25,7 @@ from tests.testnet import homes
 URL = f"iroh://{homes.HUB_NAME}"
 VERSION = "1.4.1"
 PROGRAM = world.ROOT / f".venv-agents/iroh-relay-{VERSION}/bin/iroh-relay"
-GUIDE = world.ROOT / "docs/howto/nat.md"
+GUIDE = world.ROOT / "docs/howto/connections.md"
 GUIDE_ACCESS = 'access.allowlist = ["HEX", "HEX"]'
 
 

@@ -14,7 +14,9 @@ if TYPE_CHECKING:
 
 _ONLY_HERE: Final = ", which is only reachable from this machine"
 _ANOTHER: Final = "akshi-node run --detach --listen HOST:PORT --keep"
-_NEWER_BROKER: Final = "install nats-server 2.11.14, 2.12.5 or newer; see docs/reference/mesh.md"
+_NEWER_BROKER: Final = (
+    "install nats-server 2.11.14, 2.12.5 or newer; see docs/reference/connections.md"
+)
 
 
 def port_finding(host: str, port: int) -> Finding:

@@ -23,7 +23,7 @@ from testnet.workload import LinkShape
 from tests.brokers import needs_broker, tls_settings
 
 pytestmark = [pytest.mark.slow("extended"), needs_broker]
-GUIDE = Path(__file__).parents[3] / "docs/howto/brokers.md"
+GUIDE = Path(__file__).parents[3] / "docs/howto/connections.md"
 SLOW_HANDSHAKE = LinkShape(16, 1.2)  # two round trips exceed 2 s with a certificate of any size
 
 

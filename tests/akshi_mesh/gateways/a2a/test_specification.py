@@ -131,7 +131,7 @@ NOT_OURS: Final = {
     "CARD-EXT-002": "there is no extended card",
     "CARD-SIGN-004": "for clients",
     "VER-CLIENT-001": "for clients",
-    "AUTH-TLS-001": "for whoever runs the node: docs/howto/clients.md",
+    "AUTH-TLS-001": "for whoever runs the node: docs/howto/connections.md",
     "GRPC-*": "the card declares no gRPC",
 }
 COVERED_BY: Final[dict[str, str]] = {}

@@ -1,4 +1,4 @@
-"""The OpenAI client example in docs/howto/clients.md works as written."""
+"""The guide to connections works as written: two nodes, the Python client and the OpenAI API."""
 
 import os
 import tempfile
@@ -10,15 +10,26 @@ import pytest
 from akshi_mesh.program.main import main
 from tests.howto.model import model
 from tests.howto.page import Page
-from tests.howto.workbench import ROOT, Workbench, ports_for
+from tests.howto.workbench import ROOT, Workbench, ports_for, workbench_for
 
 pytestmark = pytest.mark.slow
 
-PAGE = Page.read(ROOT / "docs" / "howto" / "clients.md")
+GUIDE = ROOT / "docs" / "howto" / "connections.md"
+PAGE = Page.read(
+    GUIDE, "Call an agent from Python", "Give a program a token", "Use the OpenAI-compatible API"
+)
 MODEL_PORT = "11434"
 
 
-def test_openai_client_howto_works_as_written(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.job("extended")
+def test_two_nodes_connect_by_their_dids(monkeypatch: pytest.MonkeyPatch) -> None:
+    page = Page.read(GUIDE, "Connect two nodes")
+    with workbench_for(page, monkeypatch) as (bench, _, _):
+        for step in page.steps:
+            bench.do(step)
+
+
+def test_client_examples_work_as_written(monkeypatch: pytest.MonkeyPatch) -> None:
     with ExitStack() as stack:
         short = stack.enter_context(tempfile.TemporaryDirectory(prefix="akshi"))
         directory = Path(short).resolve()
