@@ -8,9 +8,11 @@ import contextlib
 import ctypes
 import errno
 import os
+import struct
 import sys
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 LINUX = sys.platform == "linux"
 MACOS = sys.platform == "darwin"
@@ -39,6 +41,10 @@ F_ADD_SEALS = 1033
 ALL_SEALS = 0xF  # F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE
 _MEMFD_FLAGS = 0x3  # MFD_CLOEXEC and MFD_ALLOW_SEALING
 
+_SIGACTION = struct.Struct("@P128siP")  # the same in glibc and musl
+_SA_SIGINFO = 4
+FAULT_ADDRESS_AT = 16  # offsetof(siginfo_t, si_addr)
+
 
 def syscall(number: int, *arguments: int | ctypes.Array[ctypes.c_char] | bytes | None) -> int:
     """Make one system call; numbers are passed as 64-bit values. Raises OSError."""
@@ -55,6 +61,19 @@ def prepared(number: int, *arguments: int | ctypes.c_ulong | bytes | None) -> Ca
     _require_linux()
     plain = [ctypes.c_ulong(a) if isinstance(a, int) else a for a in arguments]
     return partial(_libc.syscall, ctypes.c_long(number), *plain)
+
+
+def action_of(handler: Any) -> bytes:
+    """Return a `struct sigaction` for a ctypes callback that takes a `siginfo_t`."""
+    return _SIGACTION.pack(ctypes.cast(handler, ctypes.c_void_p).value, b"", _SA_SIGINFO, 0)
+
+
+def sigaction(number: int, action: bytes) -> bytes:
+    """Set a signal's `struct sigaction`, and return the previous one. Raises OSError."""
+    _require_linux()
+    previous = ctypes.create_string_buffer(_SIGACTION.size)
+    _checked(_libc.sigaction(number, action, previous))
+    return previous.raw
 
 
 def memfd_create(name: str) -> int:

@@ -13,6 +13,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.supervisor import Supervisor
 from sandbox.runtimes.wasm.compiler import Compiler
 from sandbox.runtimes.wasm.runtime import WasmRuntime
+from sandbox.runtimes.wasm.zygote import Zygote
 from tests.forks import ForkedZygote
 from tests.sandbox.agents.world import World, echo, hostile
 from tests.sandbox.fakes import FakeNode
@@ -24,10 +25,17 @@ def cache(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-async def start(nursery: trio.Nursery, cache: Path) -> AsyncIterator[Callable[..., object]]:
+def supervised_zygote() -> Zygote:
+    return ForkedZygote()
+
+
+@pytest.fixture
+async def start(
+    nursery: trio.Nursery, cache: Path, supervised_zygote: Zygote
+) -> AsyncIterator[Callable[..., object]]:
     node = FakeNode()
     node.now_ms = time.time_ns() // 1_000_000
-    zygote = ForkedZygote()
+    zygote = supervised_zygote
 
     async def start(
         *specs: AgentSpec, approved: dict[str, str] | None = None, **options: object

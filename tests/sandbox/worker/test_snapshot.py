@@ -1,69 +1,18 @@
 """A snapshot restores every byte of a guest's memories, or says that it cannot."""
 
-import ctypes
 import mmap
 import os
 import random
 
 import pytest
-import wasmtime
-from wasmtime import component
 
 from sandbox.kernel import seccomp
 from sandbox.runtimes.python.build import RuntimeNotBuilt, check_restorable
 from sandbox.worker import snapshot as module
-from sandbox.worker.core_state import CoreState
-from sandbox.worker.guest import WasmEngine
 from sandbox.worker.snapshot import GuestSnapshot
+from tests.sandbox.worker.small_guest import COMPONENT, Guest, snapshot_of
 
 pytestmark = pytest.mark.skipif(seccomp.table() is None, reason="templates need Linux")
-
-# It has as many instances as the Python runtime, and two memories unless a test removes one.
-COMPONENT = """(component
-  (core module $adapter (memory (export "memory") 1))
-  (core module $main
-    (memory (export "memory") 20)
-    (data (i32.const 70000) "from the file")
-    (global (export "first") (mut i32) (i32.const 1))
-    (global (export "constant") i32 (i32.const 2))
-    (global $last (export "last") (mut i32) (i32.const 3))
-    (func (export "set") (global.set $last (i32.const 4)))
-    (func (export "grow") (drop (memory.grow (i32.const 1)))))
-  (core module $empty)
-  (core instance (instantiate $adapter))
-  (core instance $main (instantiate $main))
-  EMPTY
-  (func (export "set") (canon lift (core func $main "set")))
-  (func (export "grow") (canon lift (core func $main "grow"))))
-""".replace("EMPTY", 16 * "(core instance (instantiate $empty))")
-
-
-class Guest:
-    def __init__(self, text=COMPONENT):
-        engine = WasmEngine(shares_memory=True).engine
-        self.store = wasmtime.Store(engine)
-        self.store.set_fuel(1_000_000)
-        compiled = component.Component(engine, wasmtime.wat2wasm(text))
-        self.instance = component.Linker(engine).instantiate(self.store, compiled)
-        self.state = CoreState(self.store, self.instance.get_func(self.store, "set"))
-
-    def call(self, name):
-        self.instance.get_func(self.store, name)(self.store)
-
-    def scribble(self, chance):
-        for memory in self.state.memories():
-            for address in (memory[0], memory[-1], *chance.sample(memory, chance.randrange(80))):
-                ctypes.memset(address, chance.randrange(256), 1)
-
-    def contents(self):
-        return [ctypes.string_at(memory.start, len(memory)) for memory in self.state.memories()]
-
-
-def snapshot_of(guest):
-    snapshot = GuestSnapshot(seccomp.table())
-    snapshot.take(guest.state)
-    snapshot.seal()
-    return snapshot
 
 
 @pytest.mark.parametrize("seed", range(10))
