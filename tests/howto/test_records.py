@@ -29,10 +29,40 @@ def use_every_verb(node):
     assert orders.erase("20")["erased"] == 2
 
 
+def derive_while_laptop_is_offline(bench):
+    """The schema recipe revives no deleted record, and follows a record with a conflict."""
+
+    def run(*commands):
+        for command in commands:
+            bench.do(Step(f"akshi-node {command}", ("…",)))
+
+    run(
+        "records update items i5 name=Saline price=1 expiry=2030-06-02 --home office",
+        "records get items i5 --home laptop",
+        "stop --home office",
+        "records delete items i5 --home laptop",
+        "records update items i2 name=Bandage --home laptop",
+        "stop --home laptop",
+        "run --detach --home office",
+        "records update items i2 name=Swab --home office",
+    )
+    bench.do(Step("python3 derive.py", ("1",)))
+    run("run --detach --home laptop")
+    with connect(home="laptop") as laptop, connect(home="office") as office:
+        write = laptop.records("items").update("i2", {"expiry": "2030-06-03"})
+        assert laptop.wait_synced(write, peer="office", wait_s=WAIT_S)
+        items = office.records("items")
+        bench.do(Step("akshi-node records get items i2 --home office", ("…", "…conflict…", "…")))
+        bench.do(Step("python3 derive.py", ("1",)))
+        assert items.get("i5") is None
+        assert [month.id for month in office.records("months").list()] == ["i2"]
+
+
 def test_guide_works_as_written(monkeypatch):
     with workbench_for(PAGE, monkeypatch) as (bench, directory, _):
         for step in PAGE.steps:
             bench.do(step)
+        derive_while_laptop_is_offline(bench)
         assert b"Harbor" not in (directory / "mirror.db").read_bytes()
         bench.do(Step("akshi-node trust add laptop --allow eraser:orders --home office", ("…",)))
         with connect(home="laptop") as node:
