@@ -1,4 +1,4 @@
-"""The guide to files runs as it is written."""
+"""The sections on files and read-only journals run as they are written."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.howto.workbench import ROOT, workbench_for
 
 pytestmark = pytest.mark.slow
 
-PAGE = Page.read(ROOT / "docs/howto/files.md")
+PAGE = Page.read(ROOT / "docs/howto/journals.md", "Attach files", "Make a journal read-only")
 
 
 def test_guide_works_as_written(monkeypatch):

@@ -12,7 +12,12 @@ from tests.promises import world
 pytestmark = pytest.mark.slow
 
 EXAMPLE = ROOT / "examples" / "field_stations"
-PAGE = Page.read(ROOT / "docs" / "howto" / "journals.md")
+PAGE = Page.read(
+    ROOT / "docs/howto/journals.md",
+    "Collect readings from field stations",
+    "Continue after a bad entry",
+    "Follow a journal from a program",
+)
 
 
 def test_guide_shows_the_examples_agent():
