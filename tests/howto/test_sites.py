@@ -7,7 +7,16 @@ from tests.howto.workbench import ROOT, workbench_for
 
 pytestmark = pytest.mark.slow
 
-PAGE = Page.read(ROOT / "docs" / "howto" / "sites.md")
+PAGE = Page.read(
+    ROOT / "docs/howto/sites.md",
+    "Build a tree",
+    "Keep a journal inside a branch",
+    "Remove a stolen laptop",
+    "Erase a record everywhere",
+    "Move a laptop",
+    "Recover from a stolen headquarters",
+    "Close a site",
+)
 
 
 def test_guide_works_as_written(monkeypatch):

@@ -15,7 +15,7 @@ from tests.testnet.pair import reserved_port
 
 pytestmark = pytest.mark.slow("libraries")
 
-GUIDE = (installs.ROOT / "docs/howto/code-to-data.md").read_text()
+GUIDE = (installs.ROOT / "examples/clinics/README.md").read_text()
 CONNECT, DEPLOY, REVIEW, MOUNT, ASK, STOP = re.findall(r"```sh\n(.*?)```", GUIDE, re.S)
 CLINICS = ("north", "south", "west")
 OTHER_PYTHON = "3.15" if sys.version_info < (3, 15) else "3.14"

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 @needs_broker
 def test_fleet_howto_works_as_written(monkeypatch):
-    page = Page.read(ROOT / "docs/howto/fleet.md")
+    page = Page.read(ROOT / "docs/howto/sites.md", "Run a fleet")
     ports, keepers = ports_for([page])
     programs = [str(ROOT / ".venv/bin"), str(Path(find_nats_server()).parent), os.environ["PATH"]]
     with tempfile.TemporaryDirectory(prefix="akshi") as short, ExitStack() as held:
