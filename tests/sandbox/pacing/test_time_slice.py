@@ -1,3 +1,5 @@
+"""A time slice ends by CPU time, or by the wall clock if the disk stalls."""
+
 import time
 
 import pytest
