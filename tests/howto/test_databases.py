@@ -1,8 +1,9 @@
-"""The PostgreSQL part of the guide to databases works as it is written, with psycopg."""
+"""The guide's section on PostgreSQL works as it is written, with psycopg."""
 
 import pytest
 
 from tests.howto import databases_guide
+from tests.howto.page import Page
 from tests.howto.workbench import ROOT
 from tests.postgres import needs_postgres
 
@@ -10,4 +11,5 @@ pytestmark = [pytest.mark.slow("services"), needs_postgres]
 
 
 def test_postgres_guide_works_as_written(monkeypatch):
-    databases_guide.follow((ROOT / "docs/howto/databases.md").read_text(), monkeypatch)
+    section = Page.read(ROOT / "docs/howto/libraries.md", "Use PostgreSQL")
+    databases_guide.follow(section.text, monkeypatch)

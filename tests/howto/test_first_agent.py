@@ -1,4 +1,4 @@
-"""docs/howto/first-agent.md works as written, starting from an empty directory."""
+"""The first agent of docs/howto/agents.md works as written, starting from an empty directory."""
 
 import os
 import tempfile
@@ -12,7 +12,7 @@ from tests.howto.workbench import ROOT, Workbench, ports_for
 
 pytestmark = pytest.mark.slow
 
-PAGE = Page.read(ROOT / "docs" / "howto" / "first-agent.md")
+PAGE = Page.read(ROOT / "docs" / "howto" / "agents.md", "Write your first agent")
 
 
 def test_first_agent_howto_works_as_written(monkeypatch: pytest.MonkeyPatch) -> None:

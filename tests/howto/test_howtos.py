@@ -26,8 +26,11 @@ PAGES = {
     capability.value: Page.read(CAPABILITIES / f"{capability.value}.md")
     for capability in Capability
 }
-NATIVE = "native-agents"
-DONE = PAGES | {name: Page.read(HOWTOS / f"{name}.md") for name in (NATIVE, "python-agents")}
+NATIVE = "native"
+DONE = PAGES | {
+    "questions": Page.read(HOWTOS / "agents.md", "Ask a question and remember the conversation"),
+    NATIVE: Page.read(HOWTOS / "libraries.md", "Run an existing program"),
+}
 DONE["labels"] = Page.read(ROOT / "docs" / "reference" / "approvals.md")
 MODEL_PORT = "11434"
 
@@ -91,7 +94,7 @@ def test_capability_howtos_share_one_structure(name: str) -> None:
 
 
 def test_the_overview_links_to_every_capability() -> None:
-    overview = (HOWTOS / "capabilities.md").read_text(encoding="utf-8")
+    overview = (HOWTOS / "agents.md").read_text(encoding="utf-8")
     assert [name for name in PAGES if f"/capabilities/{name}.md)" not in overview] == []
 
 

@@ -1,4 +1,4 @@
-"""The guide to typed agents and the example of two companies work as they are written."""
+"""The guide's typed agent and the example of two companies work as they are written."""
 
 import os
 import shutil
@@ -12,22 +12,22 @@ from tests.promises import world
 
 pytestmark = pytest.mark.slow
 
-GUIDE = ROOT / "docs/howto/typed-agents.md"
+GUIDE = ROOT / "docs/howto/agents.md"
 EXAMPLE = ROOT / "examples/two_companies/README.md"
 
 
 @pytest.mark.parametrize(
-    "path",
+    ("path", "headings"),
     [
-        pytest.param(GUIDE, id="guide"),
-        pytest.param(EXAMPLE, id="example", marks=pytest.mark.job("night")),
+        pytest.param(GUIDE, ["Validate the input and the result"], id="guide"),
+        pytest.param(EXAMPLE, [], id="example", marks=pytest.mark.job("night")),
     ],
 )
-def test_page_works_as_written(path, monkeypatch):
+def test_page_works_as_written(path, headings, monkeypatch):
     """This uses the editable install of `make install`. tests/test_install.py uses the wheel."""
     monkeypatch.setenv("PATH", f"{ROOT / '.venv/bin'}{os.pathsep}{os.environ['PATH']}")
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # A reader has none of our plugins.
-    page = Page.read(path)
+    page = Page.read(path, *headings)
     ports, reserved = ports_for([page])
     with world.directory() as directory, ExitStack() as stack:
         for port in reserved:

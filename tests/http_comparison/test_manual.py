@@ -7,7 +7,7 @@ from tests.installs import ROOT
 
 
 def test_manual_has_one_row_for_each_difference():
-    manual = (ROOT / "docs/reference/native-agents.md").read_text()
+    manual = (ROOT / "docs/reference/libraries.md").read_text()
     section = manual.partition("\n## HTTP from the jail\n")[2].partition("\n## ")[0]
     assert re.findall(r"^\| (.+?) \|", section, re.MULTILINE)[2:] == list(DIFFERENCES)
 

@@ -12,12 +12,13 @@ from akshi_mesh.config.load import load_config
 from akshi_mesh.features.agents import operations as agent_operations
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.gateways.a2a.card import SCHEMAS
+from tests.howto.page import Page
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = pytest.mark.slow("processes")
 
-PAGE = (Path(__file__).parents[2] / "docs/reference/typed-agents.md").read_text()
+PAGE = Page.read(Path(__file__).parents[2] / "docs/reference/agents.md", "Typed agents").text
 SALES, MESSAGE = re.findall(r"```(?:python|text)\n(.*?)\n```", PAGE, re.DOTALL)
 CALLER = """
 import asyncio, decimal

@@ -121,7 +121,7 @@ def test_models_guide(manual, monkeypatch):
 @pytest.mark.job("services")
 def test_databases_guide(manual, monkeypatch):
     guide = (manual / "docs/howto/databases.md").read_text()
-    databases_guide.follow(guide, monkeypatch, ResultsWorkbench)
+    databases_guide.follow(guide.partition("\n## S3")[0], monkeypatch, ResultsWorkbench)
 
 
 @needs_postgres

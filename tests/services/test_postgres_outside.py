@@ -1,6 +1,6 @@
 """The same code gets the same results in a jail as outside it, on each route to the server.
 
-The exceptions are `DIFFERENCES`, which are the rows of the table in docs/howto/databases.md.
+The exceptions are `DIFFERENCES`, which are the rows of the table in docs/spec/services.md.
 """
 
 import json
@@ -313,8 +313,9 @@ def test_documented_difference_is_real(sides, name):
         assert (sides.outside(*call), sides.jailed(*call)) == (case.outside, case.jailed)
 
 
-def test_guide_lists_exactly_these_differences():
-    page = (ROOT / "docs/howto/databases.md").read_text()
-    section = page.partition("### Differences from the outside\n")[2].partition("\n#")[0]
+def test_specification_lists_exactly_these_differences():
+    page = (ROOT / "docs/spec/services.md").read_text()
+    heading = "## PostgreSQL: differences from a direct connection\n"
+    section = page.partition(heading)[2].partition("\n#")[0]
     rows = [line.split(" | ")[0][2:] for line in section.splitlines() if line.startswith("|")]
     assert rows[2:] == list(DIFFERENCES)

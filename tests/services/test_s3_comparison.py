@@ -1,7 +1,7 @@
 """The code in `s3_cases.py` has the same results in the jail as outside, on two S3 servers.
 
 SeaweedFS is reached at `https://localhost`, and MinIO without TLS. Each side has a link of its own.
-The exceptions are the rows of the table of differences in docs/howto/databases.md.
+The exceptions are the rows of the table of differences in docs/spec/services.md.
 """
 
 import json
@@ -143,8 +143,8 @@ def test_documented_difference_is_a_refusal(sides, case):
     assert inside["error"] in ("AccessDenied", "InvalidRequest", 403)
 
 
-def test_guide_lists_exactly_these_differences():
-    page = (Path(__file__).parents[2] / "docs/howto/databases.md").read_text()
-    section = page.partition("### Differences from the outside in S3\n")[2].partition("\n#")[0]
+def test_specification_lists_exactly_these_differences():
+    page = (Path(__file__).parents[2] / "docs/spec/services.md").read_text()
+    section = page.partition("## S3: differences from a direct connection\n")[2].partition("\n#")[0]
     rows = [line.split(" | ")[0][2:] for line in section.splitlines() if line.startswith("|")]
     assert rows[2:] == list(REFUSALS)

@@ -7,11 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.howto.page import Page
 from tests.promises import world
 from tests.seaweed import KEY, needs_seaweed, running_seaweed
 
 pytestmark = [pytest.mark.slow("services"), needs_seaweed]
-GUIDE = (Path(__file__).parents[2] / "docs/howto/databases.md").read_text().partition("## S3\n")[2]
+GUIDE = Page.read(Path(__file__).parents[2] / "docs/howto/libraries.md", "Use S3").text
 
 
 def test_newcomer_reads_a_price_list():

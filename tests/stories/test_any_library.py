@@ -96,7 +96,7 @@ def test_errors_lead_the_readme_agent_to_pydantic_and_numpy(folder):
 
 
 def test_guide_works_as_written(folder):
-    page = Page.read(ROOT / "docs/howto/libraries.md")
+    page = Page.read(ROOT / "docs/howto/libraries.md", "Use NumPy and pydantic")
     must("akshi-node init")
     with closing(Workbench(page, folder, {})) as bench:
         for step in page.steps:

@@ -21,7 +21,7 @@ from tests.uv_projects import AGENT, locked_here, project, script, uv
 
 pytestmark = pytest.mark.slow("extended")
 
-MANUAL = Path(__file__).parents[3] / "docs/reference/libraries.md"
+MANUAL = Path(__file__).parents[3] / "docs/spec/python-agents.md"
 P = "pyproject.toml"
 WINDOWS = "py3-none-win_amd64"
 WORKSPACE = "[tool.uv.workspace]\nmembers = ['a*']\n"

@@ -310,9 +310,9 @@ ELSEWHERE = {  # other tests run these as printed
     "agents allow AGENT postgres:NAME --url URL": "tests/promises/test_database_commands.py",
     "agents allow X postgres:NAME --url URL --url-env VARIABLE": "tests/stories/shop.py",
     "agents allow X postgres:NAME --url postgresql://ROLE@HOST/DATABASE --url-env X": (
-        "docs/howto/databases.md"
+        "docs/howto/libraries.md"
     ),
-    "agents allow X s3://BUCKET/PREFIX/ --url URL --region REGION": "docs/howto/databases.md",
+    "agents allow X s3://BUCKET/PREFIX/ --url URL --region REGION": "docs/howto/libraries.md",
     "agents inspect X": "tests/akshi_mesh/features/agents/test_tier_2_packages.py",
     "agents inspect X --file PATH": "tests/akshi_mesh/features/agents/test_code_review.py",
     "mcp add X -- X": "tests/akshi_mesh/features/mcp/test_adding.py",

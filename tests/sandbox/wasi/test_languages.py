@@ -20,7 +20,7 @@ from tests.sandbox.worker.in_process import Node, answer
 pytestmark = pytest.mark.slow("extended")
 
 ROOT = Path(__file__).parents[3]
-HOWTO = ROOT / "docs" / "howto" / "other-languages.md"
+HOWTO = ROOT / "docs" / "howto" / "agents.md"
 
 JAVASCRIPT = """
 import { agent } from "./sdk/akshi.js";
