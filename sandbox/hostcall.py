@@ -12,6 +12,10 @@ answer, so it changes nothing in a replay.
 
 A Python agent's fork sends READY again just before DONE if it can run another task.
 
+RUN may carry the result of KEY_CALL, which the worker then does not send. A RUN that is a *trial*
+gets no ANSWER at all, so the node can send several at once (`sandbox.agents.trials`). The worker
+sends the trial's log calls together with DONE, and exits instead of making any other call.
+
 A *started* (background) CALL gets no immediate ANSWER, and the guest continues. When a later
 `task.next` returns that call's number, the node sends two frames: the background call's ANSWER,
 then the one for `task.next`. During replay, results of later calls are also sent ahead
@@ -43,13 +47,19 @@ RESULT_BYTES_MAX: Final = 8 << 20  # per MCP tool result: one such photo
 FRAME_BYTES_MAX: Final = TEXT_BYTES_MAX + 64
 LONG_FRAME_BYTES_MAX: Final = FRAME_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_MAX  # for prompts
 WHY_BYTES_MAX: Final = 2_000  # a reason must fit a log line
+KEY_BYTES: Final = 32
+TRIAL_FUEL: Final = 20_000_000  # about 5 ms
+# A trial's log calls wait in memory, so one that logs more needs an ordinary attempt.
+TRIAL_LINES_MAX: Final = 32
+TRIAL_LINE_BYTES_MAX: Final = 8 << 10
 
 _LENGTH = struct.Struct("<I")
-_RUN = struct.Struct("<QIHHHIBBB")
+_RUN = struct.Struct("<QIHHHIBBBBB")
+_RUN_FLAGS: Final = 5
 _CALL = struct.Struct("<IB")
 _DEADLINE = struct.Struct("<Q")
 _ANSWER = struct.Struct("<IB")
-_DONE = struct.Struct("<BQ")
+_DONE = struct.Struct("<BQQ")
 _ENDINGS: Final = ((False, False), (True, False), (False, True))  # `ok` and `is_bug`, by first byte
 # A WebAssembly worker counts the calls of these functions apart, from UNNUMBERED on. They are not
 # stored, so the code that resumes a task may log more or less than the code that began it.
@@ -201,6 +211,8 @@ class Run:
     task: str
     allows_large_uploads: bool = True  # see `TaskRun`
     numbers_logs: bool = False  # likewise
+    is_trial: bool = False
+    key: bytes = field(default=b"", repr=False)  # the result of KEY_CALL, if the node has drawn it
 
 
 Argument = str | int | bytes
@@ -287,6 +299,10 @@ class Call:
         return sum(len(data) for data in self.encoded if not isinstance(data, int))
 
 
+# The first call of a Python task, from which its hash key and all of its randomness follow.
+KEY_CALL: Final = Call(0, "task.random", (KEY_BYTES,))
+
+
 @dataclass(frozen=True, slots=True)
 class Answer:
     """The result of host call `number`: a string or a fault."""
@@ -303,6 +319,13 @@ class GuestReturned:
     text: str
     fuel_used: int
     is_bug: bool = field(default=False, compare=False)  # the agent did not choose the error
+    import_fuel: int = field(
+        default=0, compare=False
+    )  # the part that a template used for all tasks
+
+    @property
+    def task_fuel(self) -> int:
+        return max(0, self.fuel_used - self.import_fuel)
 
 
 @dataclass(frozen=True, slots=True)
@@ -346,7 +369,7 @@ def encode(frame: Frame) -> bytes:
         case Ready(jailed, early_call):
             kind = FrameKind.READY
             body = bytes([jailed]) + _cut(early_call)
-        case Run(limits, task, allows_large_uploads, numbers_logs):
+        case Run(limits, task, allows_large_uploads, numbers_logs, is_trial, key):
             fixed = _RUN.pack(
                 limits.fuel,
                 limits.memory_bytes,
@@ -357,9 +380,11 @@ def encode(frame: Frame) -> bytes:
                 limits.renews_fuel,
                 allows_large_uploads,
                 numbers_logs,
+                is_trial,
+                bool(key),
             )
             kind = FrameKind.RUN
-            body = fixed + task.encode()
+            body = fixed + key + task.encode()
         case Call():
             kind = FrameKind.CALL
             body = _call_body(frame)
@@ -369,9 +394,10 @@ def encode(frame: Frame) -> bytes:
         case Answer(number, str() as text):
             kind = FrameKind.ANSWER
             body = _ANSWER.pack(number, 0) + text.encode()
-        case GuestReturned(ok, text, fuel_used, is_bug):
+        case GuestReturned(ok, text, fuel_used, is_bug, import_fuel):
             kind = FrameKind.DONE
-            body = _DONE.pack(_ENDINGS.index((ok, is_bug and not ok)), fuel_used) + text.encode()
+            ending = _ENDINGS.index((ok, is_bug and not ok))
+            body = _DONE.pack(ending, fuel_used, import_fuel) + text.encode()
         case Faulted(fault_kind, why):
             kind = FrameKind.FAULT
             body = bytes([_FAULT_KINDS.index(fault_kind)]) + _cut(why)
@@ -432,10 +458,7 @@ def decode(payload: bytes | memoryview) -> Frame:
             case FrameKind.READY:
                 frame: Frame = Ready(_flag(body), _text(body[1:], bytes_max=WHY_BYTES_MAX))
             case FrameKind.RUN:
-                fuel, memory, memories, instances, tables, elements, *_ = _RUN.unpack_from(body)
-                renews, *flags = (_flag(body[at:]) for at in range(_RUN.size - 3, _RUN.size))
-                limits = AttemptLimits(fuel, memory, memories, instances, tables, elements, renews)
-                frame = Run(limits, _text(body[_RUN.size :]), *flags)
+                frame = _decode_run(body)
             case FrameKind.CALL:
                 frame = _decode_call(body)
             case FrameKind.ANSWER:
@@ -444,9 +467,9 @@ def decode(payload: bytes | memoryview) -> Frame:
                 text = _text(body[_ANSWER.size :], bytes_max=bytes_max)
                 frame = Answer(number, Fault(_CODES[code - 1], text) if code else text)
             case FrameKind.DONE:
-                ending, fuel_used = _DONE.unpack_from(body)
+                ending, fuel_used, import_fuel = _DONE.unpack_from(body)
                 ok, is_bug = _ENDINGS[ending]
-                frame = GuestReturned(ok, _text(body[_DONE.size :]), fuel_used, is_bug)
+                frame = GuestReturned(ok, _text(body[_DONE.size :]), fuel_used, is_bug, import_fuel)
             case FrameKind.FAULT:
                 frame = Faulted(_FAULT_KINDS[body[0]], _text(body[1:], bytes_max=WHY_BYTES_MAX))
             case FrameKind.CHUNK:
@@ -478,6 +501,16 @@ def _text(data: memoryview, *, bytes_max: int = TEXT_BYTES_MAX) -> str:
         return str(data, "utf-8")
     except UnicodeDecodeError as malformed:
         raise ProtocolBroken("frame", why="a string is not UTF-8") from malformed
+
+
+def _decode_run(body: memoryview) -> Run:
+    fuel, memory, memories, instances, tables, elements, *_ = _RUN.unpack_from(body)
+    flags = (_flag(body[at:]) for at in range(_RUN.size - _RUN_FLAGS, _RUN.size))
+    renews, may_upload, numbers_logs, is_trial, has_key = flags
+    limits = AttemptLimits(fuel, memory, memories, instances, tables, elements, renews)
+    (key,) = struct.unpack_from(f"{KEY_BYTES}s", body, _RUN.size) if has_key else (b"",)
+    task = _text(body[_RUN.size + len(key) :])
+    return Run(limits, task, may_upload, numbers_logs, is_trial, key)
 
 
 def _decode_step_note(body: memoryview) -> StepNote:
@@ -528,6 +561,10 @@ class Parser:
     def __init__(self, accepted: frozenset[FrameKind]) -> None:
         self._accepted = accepted
         self._buffer = bytearray()
+
+    @property
+    def is_empty(self) -> bool:
+        return not self._buffer
 
     def feed(self, data: bytes) -> None:
         """Buffer received bytes. Call `next` until it returns None before feeding more."""

@@ -154,7 +154,22 @@ class AttemptParked:
     """
 
 
-Outcome = AttemptCompleted | AttemptFailed | AttemptCancelled | AttemptInterrupted | AttemptParked
+@dataclass(frozen=True, slots=True)
+class AttemptPutBack:
+    """The outcome of a task that has done nothing, and must wait for its turn in the node's queue.
+
+    Its agent had taken many tasks ahead, which then turned out not to be short.
+    """
+
+
+Outcome = (
+    AttemptCompleted
+    | AttemptFailed
+    | AttemptCancelled
+    | AttemptInterrupted
+    | AttemptParked
+    | AttemptPutBack
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -416,7 +416,9 @@ class Agent:
             return Condition.BACKING_OFF
         if self._pool.processes is not None:
             return Condition.STARTING if self._pool.processes.starting else Condition.READY
-        is_ready = self._pool.idle or self._pool.is_resting or self.sessions
+        is_ready = (
+            self._pool.idle or self._pool.is_resting or self.sessions or self.tasks.trials.groups
+        )
         return Condition.READY if is_ready else Condition.STARTING
 
     @property

@@ -5,6 +5,7 @@ AgentContext   per agent: audit budget, event loop share and mounts
 TaskContext    per task: rules, time limit, stored results and open calls (`task_context.py`)
 """
 
+import hashlib
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -22,6 +23,7 @@ from sandbox.agents.mounts import Mount
 from sandbox.audit import AuditEvent, AuditRecord, AuditWriter
 from sandbox.capabilities import RISKS
 from sandbox.capabilities.base import Resolve, Rules
+from sandbox.hostcall import KEY_BYTES
 from sandbox.pacing import alarm
 from sandbox.pacing.rate import LoopShare, TokenBucket, budgets
 from sandbox.ports import Ports, TaskRun
@@ -151,6 +153,17 @@ class AgentContext:
 
         node = self.host_context
         return AgentPostgres(lambda: self.spec, node.ports, lambda: node.stopped)
+
+    @cached_property
+    def _key_secret(self) -> bytes:
+        return self.host_context.random_bytes(KEY_BYTES)
+
+    def key_of(self, task_id: bytes) -> bytes:
+        """Return the random key of a new Python task, which is the same after a failed trial.
+
+        With a second draw, a task that makes a call one time in ten would do so one in a hundred.
+        """
+        return hashlib.blake2b(task_id, key=self._key_secret, digest_size=KEY_BYTES).digest()
 
     def name_rules(self, rules: Rules) -> str:
         """Remember a snapshot of the agent's configuration, `rules`, and return a key for it.

@@ -4,6 +4,8 @@
                               ▲                                    │
                               └── worker lost, or agent restarted ─┘
 
+A short Python task may get its outcome from a trial instead (`trials.py`), once it has a slot.
+
 A task can wait at each arrow. Meanwhile it may be cancelled, and its agent may be paused or get new
 code. So every wait is followed by a new check, and a task that loses such a race goes back to the
 slot instead of running on a worker that is out of date.
@@ -18,7 +20,6 @@ import contextlib
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from enum import Enum, auto
 from functools import partial
 from typing import cast
 
@@ -28,13 +29,15 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent_audit import AgentAudit
 from sandbox.agents.agent_context import AgentContext
-from sandbox.agents.attempt import Attempt
+from sandbox.agents.attempt import Attempt, is_new_task
 from sandbox.agents.cleanup import CANCEL_GRACE_S
 from sandbox.agents.draft import DRAFT_GONE, DraftSlot
 from sandbox.agents.pauses import Pauses
 from sandbox.agents.pausing import may_ever_pause
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.short_tasks import BATCH_TASKS_MIN, ResultBatches, RunTimes
+from sandbox.agents.task_queue import Intent, TaskQueue
+from sandbox.agents.trials import GROUP_BYTES_MAX, GROUP_MAX, Trials, may_have_trials, size_of
 from sandbox.agents.worker_lease import Slots, WorkerLease, rights_of, slots_of
 from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
 from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
@@ -55,6 +58,7 @@ from sandbox.ports import (
     AttemptFailed,
     AttemptInterrupted,
     AttemptParked,
+    AttemptPutBack,
     Outcome,
     TaskRun,
 )
@@ -74,13 +78,6 @@ _KILLED_OFTEN = (
 OVERLAPPING_MAX = 2_048  # tasks per agent that wait in memory; excludes parked tasks
 _DATA_CAPABILITIES = frozenset({Capability.DATABASE, Capability.JOURNAL})
 _NO_CALL = -1  # stands for the number of a host call, in a doubt about the whole task
-
-
-class _Intent(Enum):
-    """What should become of an accepted task."""
-
-    RUN = auto()
-    CANCEL = auto()
 
 
 class AgentTasks:
@@ -110,53 +107,56 @@ class AgentTasks:
         self._audit = audit
         self._codes = codes
         self._on_room = on_room
-        self._slots = Slots(slots_of(spec))
+        self._queue = TaskQueue(slots_of(spec))
+        self._slots = self._queue.slots
+        self.trials = Trials(agent_context, pool, self._queue, audit, self._put_back)
         self._turn = Slots(1)  # exclusive access to the database and journal
         self._conversations = ConversationTurns()
         self._worker_leases: dict[bytes, WorkerLease] = {}
-        self._admitted: dict[bytes, _Intent] = {}
-        self._overlapping: set[bytes] = set()  # accepted tasks that released their slot
         self._in_conversation: set[bytes] = set()  # accepted tasks that may read earlier answers
         self._unstored: set[bytes] = set()  # tasks inside a `storing` block
-        self._waits: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a slot or workspace
         self._reserving: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a runner process
 
     def change(self, spec: AgentSpec) -> None:
         self.spec = spec
         self._slots.resize(slots_of(spec))
+        self.trials.end()
         self.draft.replace(None)  # it was prepared with the old permissions
 
     async def run(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
         """Run a task when a worker is free, and return its outcome.
 
-        If `is_begun`, the caller has stored the task as running already.
+        If `is_begun`, the caller has stored the task as running already. It must then keep to
+        `task_slots`, or a Python agent puts the task back.
 
         Raises:
             AgentBusy: the queue of the agent is full.
         """
-        if len(self._admitted) - len(self._overlapping) >= self.spec.queue + self._slots.total:
+        queue = self._queue
+        if queue.active >= self.spec.queue + self._slots.total:
             raise AgentBusy(self.spec.name, queue=self.spec.queue)
-        assert task.id not in self._admitted, "a task has only one attempt at a time"
-        self._admitted[task.id] = _Intent.RUN
+        assert task.id not in queue.intents, "a task has only one attempt at a time"
+        if is_begun and may_have_trials(self.spec):
+            # It was on its way when the trials ended, and must not overtake those put back then.
+            if len(queue.intents) >= self.task_slots and is_new_task(self._ports, task):
+                return AttemptPutBack()
+            queue.ahead[task.id] = task
+        queue.intents[task.id] = Intent.RUN
         if '"contextId"' in task.message_json:  # a false match only prevents a batch
             self._in_conversation.add(task.id)
             self.batches.release_short()
         began_s = trio.current_time()
         try:
-            outcome = await self._attempts(task, is_begun=is_begun)
-            if isinstance(outcome, AttemptCompleted):
-                await self._delay_result(task.id, began_s)
-            elif isinstance(outcome, AttemptFailed) and outcome.code == "worker-fault":
-                outcome = replace(outcome, pauses=self._pauses_after_crash(task))
+            outcome = await self._trial_or_attempts(task, began_s, is_begun=is_begun)
+            if queue.intents[task.id] is Intent.PUT_BACK:
+                return AttemptPutBack()
         except AgentUnavailable:
             outcome = self._not_run()
         finally:
-            del self._admitted[task.id]
-            self._overlapping.discard(task.id)
+            queue.leave(task.id)
             self._in_conversation.discard(task.id)
-            if len(self._admitted) <= len(self._overlapping) + self.batches.short_count:
+            if queue.active <= self.batches.short_count:
                 self.batches.release_short()  # no task is left that they could wait for
-            self._slots.give_back(task.id)
             self._conversations.leave(task.id)
             if task.id not in self._unstored:
                 self._turn.give_back(task.id)
@@ -164,6 +164,35 @@ class AgentTasks:
         if self.spec.url and isinstance(outcome, AttemptFailed):
             self._note_abandoned(task, outcome)
         return outcome
+
+    async def _trial_or_attempts(self, task: TaskRun, began_s: float, *, is_begun: bool) -> Outcome:
+        whose = _worker_owner(task)
+        if self._may_try(task):
+            tried = await self.trials.run(task, whose)
+            if self._queue.is_cancelled(task.id):
+                return AttemptCancelled()
+            if tried is not None:
+                return tried
+        else:
+            self.trials.separate(whose)
+        outcome = await self._attempts(task, whose, is_begun=is_begun)
+        if isinstance(outcome, AttemptCompleted):
+            await self._delay_result(task.id, began_s)
+        elif isinstance(outcome, AttemptFailed) and outcome.code == "worker-fault":
+            return replace(outcome, pauses=self._pauses_after_crash(task))
+        return outcome
+
+    def _may_try(self, task: TaskRun) -> bool:
+        if not (self.trials.are_on and task.id in self._queue.ahead) or self._pauses.is_paused:
+            return False
+        # The next task of a conversation may read this one's result, so they keep their pace.
+        if task.id in self._in_conversation or size_of(task) > GROUP_BYTES_MAX:
+            return False
+        return not self._is_pinned(task) and is_new_task(self._ports, task)
+
+    def _put_back(self) -> None:
+        """Keep only as many tasks ahead as an agent without trials may have."""
+        self._queue.put_back(keep=self._prefetch_slots, is_new=partial(is_new_task, self._ports))
 
     def _never_pauses(self, task: TaskRun) -> bool:
         is_draft = self.draft.is_requested_by(task)
@@ -209,8 +238,8 @@ class AgentTasks:
         """
         if self._pauses.stop or self.spec.workspace or self._turn.holds(task_id):
             return
-        if task_id in self._overlapping:
-            if len(self._overlapping) >= BATCH_TASKS_MIN:
+        if task_id in self._queue.overlapping:
+            if len(self._queue.overlapping) >= BATCH_TASKS_MIN:
                 self._slots.give_back(task_id)
                 await self.batches.join_long(task_id, began_s)
         elif self._slots.is_wanted and self._may_batch_short():
@@ -265,7 +294,8 @@ class AgentTasks:
     @property
     def capacity(self) -> int:
         """The number of tasks that can be in progress at a time, whether running or waiting."""
-        return self._slots.total + min(len(self._overlapping), OVERLAPPING_MAX)
+        places = self._group_slots if self.trials.are_recent else self._slots.total
+        return places + min(len(self._queue.overlapping), OVERLAPPING_MAX)
 
     @property
     def task_slots(self) -> int:
@@ -274,66 +304,77 @@ class AgentTasks:
         This counts the tasks that can run at once, the tasks that are paused in a wait, and a few
         extra ones that queue so that workers do not sit idle.
         """
+        places = max(self._prefetch_slots, self._group_slots if self.trials.are_on else 0)
+        return places + min(len(self._queue.overlapping), OVERLAPPING_MAX)
+
+    @property
+    def _group_slots(self) -> int:
+        return max(self._slots.total, min(GROUP_MAX, self._slots.total + self.spec.queue))
+
+    @property
+    def _prefetch_slots(self) -> int:
         workers = self._slots.total
-        overlapping = min(len(self._overlapping), OVERLAPPING_MAX)
         if self._ports.memory.has_crash_suspects:
             # No prefetching, so that a node crash can be attributed to one task.
-            return overlapping + workers
+            return workers
         ahead = self.run_times.tasks_per_worker
-        return overlapping + workers + min(self.spec.queue, workers * (ahead - 1))
+        return workers + min(self.spec.queue, workers * (ahead - 1))
 
     @property
     def waiting(self) -> list[bytes]:
         """The accepted tasks that are not yet running in a worker."""
         started = self.sessions.keys() | self.batches.delayed
-        return [task_id for task_id in self._admitted if task_id not in started]
+        return [task_id for task_id in self._queue.intents if task_id not in started]
 
     def cancel(self, task_id: bytes) -> bool:
         """Cancel a task. Return False if it is neither queued nor running in this agent."""
-        if task_id not in self._admitted:
+        if task_id not in self._queue.intents:
             return False
         if self._ports.cleanups and self._ports.cleanups.expiry_of(task_id) is not None:
             if session := self.sessions.get(task_id):  # a later attempt finds out by itself
                 session.attempt.context.cleanup.interrupt()
             return True
-        self._admitted[task_id] = _Intent.CANCEL
+        self._queue.intents[task_id] = Intent.CANCEL
         if session := self.sessions.get(task_id):
             session.attempt.cancel(grace_s=CANCEL_GRACE_S)
             self._worker_leases[task_id].cancel()
-        elif wait := self._waits.get(task_id) or self._reserving.get(task_id):
+        elif wait := self._reserving.get(task_id):
             wait.cancel()
+        else:
+            self._queue.wake(task_id)
+            self.trials.cancel(task_id)
         self._pauses.changed.notify()
         return True
 
     @property
     def is_busy(self) -> bool:
         """True while a task is running or waiting."""
-        return bool(self._admitted)
+        return bool(self._queue.intents)
 
     @property
     def processes(self) -> int:
         """The number of worker processes that tasks hold."""
-        return sum(worker_lease.has_process for worker_lease in self._worker_leases.values())
+        leases = self._worker_leases.values()
+        return len(self.trials.groups) + sum(worker_lease.has_process for worker_lease in leases)
 
     def interrupt(self, ending: KillReason) -> None:
-        """End the running attempts, and the waits for a runner process."""
+        """End the running attempts and trials, and the waits for a runner process."""
+        self.trials.end()
         for session in list(self.sessions.values()):
             session.end(ending)
         for wait in self._reserving.values():
             wait.cancel()
 
-    def _is_cancelled(self, task_id: bytes) -> bool:
-        return self._admitted[task_id] is _Intent.CANCEL
-
     # Running a task.
 
-    async def _attempts(self, task: TaskRun, *, is_begun: bool) -> Outcome:
+    async def _attempts(self, task: TaskRun, owner: str, *, is_begun: bool) -> Outcome:
         directory = await self._take_workspace(task)
         left = ATTEMPTS_MAX
-        whose = directory or _worker_owner(task)
+        whose = directory or owner
         while left:
-            if not (await self._take_slot(task.id) and await self._may_run(task)):
+            if not (await self._queue.take_slot(task.id) and await self._may_run(task)):
                 return AttemptCancelled()
+            self._queue.ahead.pop(task.id, None)
             if self.draft.is_requested_by(task) and self.draft.image_for(task) is None:
                 return AttemptFailed("agent-stopped", DRAFT_GONE)
             if failure := self._data_refusal(task):
@@ -363,12 +404,8 @@ class AgentTasks:
             except PortRefused as refused:  # a write failed; the caller retries
                 return AttemptFailed(refused.fault.code.value, refused.fault.why)
             finally:
-                self.sessions.pop(task.id, None)
-                self._worker_leases.pop(task.id, None)
-                worker_lease.leave()
-                self.run_times.add(worker_lease.computed_s)
-                self._usage.run_s += trio.current_time() - began_s
-                self._usage.add_fuel(session.fuel_used)
+                self._end_attempt(worker_lease, began_s)
+            self.trials.note_attempt(worker_lease, outcome)
             if isinstance(outcome, WorkerBroken | AttemptInterrupted):
                 session.attempt.drop_staged_sql()
                 if session.kill_reason is KillReason.RESTARTED:
@@ -387,6 +424,15 @@ class AgentTasks:
             elif not outcome.may_retry:
                 return AttemptFailed("worker-fault", outcome.why)
         return AttemptFailed("worker-fault", "the worker process crashed too many times")
+
+    def _end_attempt(self, worker_lease: WorkerLease, began_s: float) -> None:
+        task_id = worker_lease.attempt.task.id
+        self.sessions.pop(task_id, None)
+        self._worker_leases.pop(task_id, None)
+        worker_lease.leave()
+        self.run_times.add(worker_lease.work_s)
+        self._usage.run_s += trio.current_time() - began_s
+        self._usage.add_fuel(worker_lease.session.fuel_used)
 
     async def _judged(self, attempt: Attempt, outcome: Outcome) -> Outcome:
         """Return what an outcome means for a task that may pause, or that must clean up."""
@@ -438,13 +484,10 @@ class AgentTasks:
             directory, number = port.find(task)
         except PortRefused:
             return ""
-        with trio.CancelScope() as self._waits[task.id]:
-            try:
-                await self._conversations.take(
-                    task.id, directory, number, on_wait=partial(self._overlap, task.id)
-                )
-            finally:
-                del self._waits[task.id]
+        with self._queue.waiting(task.id):
+            await self._conversations.take(
+                task.id, directory, number, on_wait=partial(self._overlap, task.id)
+            )
         return str(directory)
 
     async def _pause_after_kill(self, task_id: bytes, why: str) -> None:
@@ -457,7 +500,7 @@ class AgentTasks:
         self._pool.restarts += 1
         self._pool.kill_idle_workers()  # the idle workers may have been killed as well
         with trio.move_on_after(self.spec.restart_backoff_s):
-            while not (self._is_cancelled(task_id) or self._pauses.is_paused):
+            while not (self._queue.is_cancelled(task_id) or self._pauses.is_paused):
                 await self._pauses.changed.watch().wait()
 
     def _worker_lease(self, task: TaskRun, lease: Lease) -> WorkerLease:
@@ -472,8 +515,8 @@ class AgentTasks:
         )
 
     def _overlap(self, task_id: bytes) -> None:
-        if task_id not in self._overlapping:
-            self._overlapping.add(task_id)
+        if task_id not in self._queue.overlapping:
+            self._queue.overlapping.add(task_id)
             self._on_room()
 
     async def _lease_again(self, task: TaskRun) -> Lease | None:
@@ -512,7 +555,7 @@ class AgentTasks:
             return None
         # The task or the agent may have changed state while the worker was starting.
         is_stopped = self._pauses.is_paused and not (was_pinned and self._pauses.spares_started)
-        if self._is_cancelled(task.id) or is_stopped or was_pinned != self._is_pinned(task):
+        if self._queue.is_cancelled(task.id) or is_stopped or was_pinned != self._is_pinned(task):
             self._pool.give_back(lease, is_reusable=False)
             return None
         return lease
@@ -530,7 +573,7 @@ class AgentTasks:
         is_reserved = False
         try:
             with trio.CancelScope() as self._reserving[task.id]:
-                if not self._is_cancelled(task.id):
+                if not self._queue.is_cancelled(task.id):
                     is_reserved = await cast(ReservingWorker, lease.worker).reserve(request)
         finally:
             is_reserved &= not self._reserving.pop(task.id).cancel_called
@@ -551,7 +594,7 @@ class AgentTasks:
             AgentUnavailable: The agent has stopped.
         """
         while True:
-            if self._is_cancelled(task.id):
+            if self._queue.is_cancelled(task.id):
                 return False
             if self._pauses.spares_started and self._is_pinned(task):
                 return True
@@ -585,19 +628,6 @@ class AgentTasks:
         if not broken.may_retry:
             self._pool.count_failure(broken.why)
         return False
-
-    async def _take_slot(self, task_id: bytes) -> bool:
-        """Wait for a concurrency slot. Return False if the task is cancelled first."""
-        given = self._slots.ask(task_id, is_urgent=task_id in self._overlapping)
-        if given.is_set() or self._is_cancelled(task_id):
-            return not self._is_cancelled(task_id)
-        with trio.CancelScope() as scope:
-            self._waits[task_id] = scope
-            try:
-                await given.wait()
-            finally:
-                del self._waits[task_id]
-        return not scope.cancelled_caught
 
 
 def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:

@@ -109,6 +109,10 @@ class AnswerMemory:
         """Whether all buffered host call results have been written to the database."""
         return not self._unstored
 
+    def begin_anew(self) -> None:
+        """Note that no earlier attempt has stored a call."""
+        self._new_from = -1
+
     def may_have(self, number: int) -> bool:
         """Return whether an earlier attempt may have stored a result for host call `number`."""
         return number <= self._new_from

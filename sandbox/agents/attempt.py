@@ -34,7 +34,7 @@ from sandbox.agents.task_context import MS_PER_MIB, TaskContext, canonical
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities import s3_fetch
-from sandbox.capabilities.base import AGENT_LEFT, Effect, NodeState, Unreadable, WaitTerms
+from sandbox.capabilities.base import AGENT_LEFT, Allow, Effect, NodeState, Unreadable, WaitTerms
 from sandbox.capabilities.durable_steps import BeginStep, EndStep
 from sandbox.capabilities.events import Notify, TakeEvent
 from sandbox.capabilities.records import PlannedCall, UpdateRecords
@@ -75,6 +75,7 @@ from sandbox.gate import (
     Step,
     UseOffer,
     WaitForDisk,
+    decide,
     function_of,
     holds,
     host_call,
@@ -83,13 +84,13 @@ from sandbox.gate import (
     read_request,
     whole,
 )
-from sandbox.hostcall import UNNUMBERED, UNNUMBERED_FUNCTIONS, Call, StepNote, is_long
+from sandbox.hostcall import KEY_CALL, UNNUMBERED, UNNUMBERED_FUNCTIONS, Call, StepNote, is_long
 from sandbox.hostcall import Answer as AnswerFrame
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sandbox.pacing.spans import SpanKind
 from sandbox.pacing.threads import in_thread
-from sandbox.ports import AT_SERVER, RememberedAnswer, TaskRun
+from sandbox.ports import AT_SERVER, Ports, RememberedAnswer, TaskRun
 from sandbox.rules.approvals import (
     Approved,
 )
@@ -101,6 +102,7 @@ _INLINE_BYTES_MAX = 256 << 10  # hashing a larger call would hold the event loop
 # Retries for storing a result. They take about an hour, during which the task keeps its worker.
 DISK_TRIES_MAX = 1_000
 _DISK_BACKOFF = Backoff(0.1, 4.0, jitter=0)
+_KEY_REQUEST = read_request(KEY_CALL)
 _CALL_LIMIT = Fault(
     FaultCode.BUDGET_EXCEEDED,
     f"this task reached the fixed limit of {CALLS_PER_TASK_MAX:,} calls or"
@@ -177,6 +179,33 @@ class Attempt:
         if self.context.agent.uses_runner and self.context.is_native:
             await self._answers.rewind()
         self.pausing.prepare()
+
+    def take_key(self) -> bytes:
+        """Answer and record KEY_CALL for a guest that gets the result with its task.
+
+        The caller has checked `is_new_task`. Return b"" if the gate would refuse the call, which
+        the guest must then make itself.
+        """
+        request = _KEY_REQUEST
+        context = self.context
+        verdict = decide(context.agent, request, context.state(request))
+        if self.check_data or not isinstance(verdict, Allow):
+            return b""
+        key = self.agent_context.key_of(self.task.id)
+        answer = key.hex()
+        self._next = 1
+        self._answers.begin_anew()
+        self._answers.remember(request, whole(answer))
+        context.tail.begin_call(request.number)
+        context.tail.end_call(request, answer, has_waited=False)
+        self.agent_context.usage.calls[request.function.name] += 1
+        self._trace(request, answer)
+        return key
+
+    @property
+    def has_only_logged(self) -> bool:
+        """Whether the guest made no call besides its first one, other than to log."""
+        return self._next == 1 and self.called <= {KEY_CALL.function, "task.log"}
 
     def accept(self, call: Call) -> None:
         """Register `call` in arrival order. Raises ProtocolBroken if it is out of sequence."""
@@ -730,6 +759,17 @@ class Attempt:
 
     def _charge_frame(self, size: int) -> None:
         self.agent_context.share.charge(MS_PER_MIB * size / (1 << 20))
+
+
+def is_new_task(ports: Ports, task: TaskRun) -> bool:
+    """Return whether no earlier attempt has left anything to replay, resume or clean up."""
+    if ports.pauses is not None and ports.pauses.has_error(task.id):
+        return False
+    if ports.cleanups is not None and ports.cleanups.expiry_of(task.id) is not None:
+        return False
+    with contextlib.suppress(PortRefused):  # the task's first call then reports the error
+        return not task.numbers_logs and ports.memory.recall(task.id, 0) is None
+    return False
 
 
 def _uses_data(request: Request) -> bool:

@@ -30,7 +30,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import KW_ONLY, InitVar, dataclass
+from dataclasses import KW_ONLY, InitVar, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -38,7 +38,7 @@ import trio
 
 from identity.trust import Capability
 from sandbox.agent_spec import WORKERS_MAX, AgentSpec
-from sandbox.agents.attempt import Attempt
+from sandbox.agents.attempt import Attempt, is_new_task
 from sandbox.agents.frames import FrameLog
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.tenancy import Tenancy
@@ -46,11 +46,11 @@ from sandbox.agents.unsent_calls import UnsentCalls
 from sandbox.agents.worker_session import WorkerSession
 from sandbox.capabilities.base import LONG_WAIT_MS, WaitTerms
 from sandbox.errors import ActFailed, PortRefused, WorkerLost
-from sandbox.hostcall import Frame
+from sandbox.hostcall import Frame, Run
 from sandbox.pacing.signal import Signal
 from sandbox.ports import TaskRun
 from sandbox.runtimes.base import Assignment, Exit, ProgramWorker
-from sandbox.runtimes.wasm.forks import FORKS_MAX
+from sandbox.runtimes.wasm.forks import FORKS_MAX, ForkedWorker
 
 if TYPE_CHECKING:
     from sandbox.agents.postgres_access import TaskPostgres
@@ -68,6 +68,7 @@ KEEP_S_MIN: Final = 120.0  # covers a task that polls once a minute
 KEEP_S_MAX: Final = 3_600.0
 # How long a task keeps its slot while waiting for the turn. Usually the holder is about to finish.
 TURN_TIMEOUT_S: Final = 0.05
+FUEL_PER_S: Final = 4e9  # on an idle core
 CONVERSATIONS_AT_ONCE: Final = 4  # per workspace agent; each can need gigabytes of memory
 
 
@@ -164,6 +165,7 @@ class WorkerLease:
         attempt = self.attempt
         self.session = WorkerSession(self, attempt)
         self.computed_s = 0.0  # time spent holding a slot, up to the latest wait
+        self._in_worker_s = 0.0  # the part of it in which the node waited for the process
         self._id = attempt.task.id
         self._spec = attempt.agent_context.spec
         self._node = attempt.agent_context.host_context
@@ -225,6 +227,18 @@ class WorkerLease:
         """Notify a native agent that its task was cancelled."""
         if self._program is not None:
             self._program.cancel()
+
+    @property
+    def work_s(self) -> float:
+        """After `leave`, estimate how long the task would have held its slot on an idle machine.
+
+        A guest's time stretches with the machine's load, so its fuel is counted instead. A native
+        agent and a guest that was killed report no fuel.
+        """
+        if not (fuel := self.session.task_fuel):
+            return self.computed_s
+        in_node_s = max(0.0, self.computed_s - self._in_worker_s)
+        return min(self.computed_s, in_node_s + fuel / FUEL_PER_S)
 
     @property
     def shares_process(self) -> bool:
@@ -451,6 +465,9 @@ class WorkerLease:
             await self._resume()
         if self._is_killed and self._program is None:  # its pipelined calls must not be processed
             raise WorkerLost(why="the worker was killed")
+        if isinstance(frame, Run):
+            frame = self._with_key(frame)
+        began_s = trio.current_time()
         try:
             await self._frames.send(self.process, frame)
         except PortRefused as refused:
@@ -458,9 +475,22 @@ class WorkerLease:
                 raise
             self.session.expire()
             raise WorkerLost(why=refused.fault.why) from refused
+        self._in_worker_s += trio.current_time() - began_s
+
+    def _with_key(self, run: Run) -> Run:
+        """Send the result of a new Python task's first call along, which saves a round trip."""
+        process = self.process
+        if not (isinstance(process, ForkedWorker) and process.begins_with_key):
+            return run
+        if not is_new_task(self._node.ports, self.attempt.task):
+            return run
+        return replace(run, key=self.attempt.take_key())
 
     async def receive(self) -> Frame:
-        return await self._frames.receive(self.process)
+        began_s = trio.current_time()
+        frame = await self._frames.receive(self.process)
+        self._in_worker_s += trio.current_time() - began_s
+        return frame
 
     def kill(self) -> None:
         self._is_killed = True

@@ -57,6 +57,7 @@ from sandbox.ports import (
 from sandbox.runtimes.base import Worker
 
 WHY_CHARS_MAX = 2_000  # length of a guest's error message, which goes into a signed result
+EXPIRED = AttemptFailed("timeout", "the task expired before it had a result")
 _FAILURE_CODES = {
     FaultKind.TRAP: "trapped",
     FaultKind.STACK_OVERFLOW: "trapped",
@@ -144,6 +145,7 @@ class WorkerSession[AnswererT: CallAnswerer]:
     is_pinned_wasm: bool = False  # the task started before its agent moved to tier 2
     lock_ends_s: float = math.inf  # when the task has held its agent's database lock for too long
     fuel_used: int = 0
+    task_fuel: int = 0  # without the imports that a template has run
     is_reusable: bool = False  # the worker finished the task normally and can be reused
     nursery: trio.Nursery | None = None  # runs started calls; opened at the first call
     _started: dict[int, _StartedCall] = field(default_factory=dict)  # until the guest collects them
@@ -274,8 +276,9 @@ class WorkerSession[AnswererT: CallAnswerer]:
         match last:
             case GuestReturned(ok=ok, text=text, fuel_used=fuel_used):
                 self.fuel_used = fuel_used
+                self.task_fuel = last.task_fuel
                 if ok:
-                    return _completed(text)
+                    return outcome_of_result(text)
                 if self.attempt.is_cancelled:
                     return AttemptCancelled()
                 code, why = read_guest_error(text)
@@ -364,7 +367,7 @@ class WorkerSession[AnswererT: CallAnswerer]:
             case KillReason.TIMEOUT:
                 context = self.attempt.agent_context
                 if self.attempt.task.expires_ms <= context.host_context.wall_ms():
-                    return AttemptFailed("timeout", "the task expired before it had a result")
+                    return EXPIRED
                 if self.lock_ends_s <= trio.current_time():
                     why = "the task expired while it held the lock on its agent's database"
                     return AttemptFailed("timeout", f"{why}; wait before you use the database")
@@ -372,7 +375,7 @@ class WorkerSession[AnswererT: CallAnswerer]:
                 return AttemptFailed("timeout", f"{why}; raise wall_clock_s in [agents.limits]")
 
 
-def _completed(text: str) -> Outcome:
+def outcome_of_result(text: str) -> Outcome:
     try:
         return AttemptCompleted(guest_json.read_answer(text))
     except MalformedInput as malformed:

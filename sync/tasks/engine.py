@@ -54,6 +54,7 @@ from sync.tasks.events import (
     TaskPosted,
     TaskRefusal,
     TaskResumed,
+    TasksPutBack,
     TextWritten,
     TrustLost,
 )
@@ -205,6 +206,8 @@ class TaskEngine:
             case AttemptLost(task_id):
                 self._progress.pop(task_id, None)
                 return self.receiver.attempt_lost(task_id, now)
+            case TasksPutBack(task_ids):
+                return self.receiver.put_back(task_ids, now)
             case TaskParked(task_id):
                 last = self._send_progress(task_id, now)
                 self._progress.pop(task_id, None)

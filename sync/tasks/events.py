@@ -114,6 +114,13 @@ class TaskParked:
 
 
 @dataclass(frozen=True, slots=True)
+class TasksPutBack:
+    """An event: started tasks have done nothing, and wait in their agents' queues again."""
+
+    task_ids: tuple[bytes, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class SlotsFreed:
     """The agent may now run more concurrent tasks than before."""
 
@@ -210,6 +217,7 @@ Event = (
     | EndFound
     | AttemptLost
     | TaskParked
+    | TasksPutBack
     | SlotsFreed
     | TaskHeld
     | TaskResumed
@@ -241,7 +249,8 @@ class SendEnvelope:
 class StartAttempt(NamedTuple):
     """An instruction to run an agent on a task.
 
-    When the run stops, report exactly one `AttemptEnded`, `AttemptLost` or `TaskParked` event.
+    When the run stops, report exactly one `AttemptEnded`, `AttemptLost`, `TaskParked` or
+    `TasksPutBack` event.
     """
 
     task_id: bytes

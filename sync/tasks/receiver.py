@@ -408,6 +408,18 @@ class TaskReceiver:
             effects += [Changed(task_id), *self.notify_if_held(task_id, now)]
         return effects + self._fill_slots(task.agent, now)
 
+    def put_back(self, task_ids: Iterable[bytes], now: Moment) -> list[Effect]:
+        """Queue tasks again as if they had never started. End those that were stopped meanwhile."""
+        tasks = [self._leave(task_id) for task_id in task_ids if task_id in self._running]
+        effects: list[Effect] = []
+        for task in tasks:
+            self._store.running.release(task.id)
+            if task.agent in self._removed and task.finished_ms is None:
+                effects += self._finish_idle(task, self._removed[task.agent], now)
+            else:
+                effects += self._stop(task, task.reason, now) if task.cancel else [Changed(task.id)]
+        return effects + self._restart_queues({task.agent for task in tasks}, now)
+
     def _leave(self, task_id: bytes) -> ReceivedTask:
         if self._ended_at != self._store.commits:
             self._ended.clear()

@@ -30,7 +30,7 @@ from sync.tasks.placing import MemberAnswer
 from sync.tasks.pools import OrderQueue
 
 ASKED_MIN: Final = 16  # members queried, or two per queued task if that is more
-BOUND_AT_ONCE: Final = 16  # tasks assigned per transaction
+BOUND_AT_ONCE: Final = 64  # tasks assigned per transaction
 HOLD_S: Final = 0.5  # how long to search for an idle member before using a busy one
 SEARCH_PAUSE_S: Final = 0.5  # after an unsuccessful search, if no member has capacity
 SEARCH_PAUSE_FREE_S: Final = 5.0  # after an unsuccessful search, if one has

@@ -116,8 +116,13 @@ class WorkerProcess:
         self.kill()
         self.close()
 
-    async def send(self, frame: Frame) -> None:
-        await self.channel.send_all(encode(frame))
+    async def send(self, frame: Frame, *more: Frame) -> None:
+        await self.channel.send_all(b"".join(map(encode, (frame, *more))))
+
+    @property
+    def has_unread(self) -> bool:
+        """Whether `receive` has read a part of the next frame already."""
+        return not self._parser.is_empty
 
     async def receive(self) -> Frame:
         while (frame := self._parser.next()) is None:

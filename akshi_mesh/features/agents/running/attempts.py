@@ -18,6 +18,7 @@ Agents and senders control much of the input to this module. An unexpected error
 """
 
 import contextlib
+from collections import deque
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
@@ -50,7 +51,15 @@ from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import DatabaseDamaged, JournalError, StorageUnavailable, StoreError, UnknownTask
 from sync.tasks import messages
-from sync.tasks.events import AttemptEnded, EndFound, SlotsFreed, StartAttempt, TaskHeld, TaskParked
+from sync.tasks.events import (
+    AttemptEnded,
+    EndFound,
+    SlotsFreed,
+    StartAttempt,
+    TaskHeld,
+    TaskParked,
+    TasksPutBack,
+)
 from sync.tasks.running import Recordings, RunningTasks
 
 if TYPE_CHECKING:
@@ -99,6 +108,8 @@ class Attempts:
         self._cancelled: set[bytes] = set()  # the cancelled tasks among `_ongoing`
         self._begun: set[bytes] = set()  # marked as running by `_note_start`, but not yet run
         self._parked: set[bytes] = set()  # the parked tasks among `_ongoing`
+        self._put_back: set[bytes] = set()  # likewise, until the engine has queued them again
+        self._starting: deque[StartAttempt] = deque()
         self._with_free_slots: set[str] = set()  # agents with a pending `SlotsFreed` event
         self.mesh.on_start.fill(self._note_start)
         self.supervisor.on_room = self._note_free_slot
@@ -118,7 +129,7 @@ class Attempts:
 
     def tasks_awaiting_worker(self) -> list[bytes]:
         """Return the IDs of the tasks that have been dispatched but are still awaiting a worker."""
-        return [*self._begun, *self.supervisor.waiting()]
+        return [*self._begun, *self._put_back, *self.supervisor.waiting()]
 
     @property
     def ongoing(self) -> int:
@@ -142,7 +153,8 @@ class Attempts:
         # shutdown are left for the node's next run.
         if attempt.task_id not in self._ongoing and not self._is_stopping:
             self._ongoing.add(attempt.task_id)
-            self._nursery.start_soon(self._run, attempt)
+            self._starting.append(attempt)
+            self._nursery.start_soon(self._run_next)
 
     def cancel(self, task_id: bytes) -> None:
         self.supervisor.cancel(task_id)
@@ -171,6 +183,29 @@ class Attempts:
         self._with_free_slots.discard(agent)
         with contextlib.suppress(StorageUnavailable):  # on recovery, the engine starts all it can
             self.mesh.handle_task_event(SlotsFreed(agent))
+
+    def _note_put_back(self, task_id: bytes) -> None:
+        if not self._put_back and self._nursery is not None and not self._is_stopping:
+            self._nursery.start_soon(self._queue_again)
+        self._put_back.add(task_id)
+
+    async def _queue_again(self) -> None:
+        """Return the tasks that were put back to the engine, all at once to keep their order."""
+        while True:
+            task_ids = tuple(self._put_back)
+            self._ongoing -= self._put_back
+            self._cancelled -= self._put_back
+            try:
+                self.mesh.handle_task_event(TasksPutBack(task_ids))
+            except StorageUnavailable:
+                await trio.sleep(ERROR_PAUSE_S)
+            else:
+                self._put_back.clear()
+                return
+
+    async def _run_next(self) -> None:
+        # Trio may reverse the order of new tasks, but an agent must get the engine's order.
+        await self._run(self._starting.popleft())
 
     async def _run(self, attempt: StartAttempt) -> None:
         task_id = attempt.task_id
@@ -275,8 +310,8 @@ class Attempts:
     async def _attempt(self, attempt: StartAttempt) -> None:
         with self.tracer.span(f"run {attempt.agent}") as span:
             outcome = await self._run_with_writable_disk(attempt)
-            is_parked = attempt.task_id in self._parked
-            if span is not None and not (is_parked or isinstance(outcome, messages.Completed)):
+            goes_on = attempt.task_id in self._parked or attempt.task_id in self._put_back
+            if span is not None and not (goes_on or isinstance(outcome, messages.Completed)):
                 span.error = outcome.code if isinstance(outcome, messages.Failed) else "cancelled"
         await self._store_outcome(attempt, outcome)
 
@@ -417,6 +452,9 @@ class Attempts:
                 return None
             case ports.AttemptParked():
                 self._parked.add(attempt.task_id)
+                return None
+            case ports.AttemptPutBack():
+                self._note_put_back(attempt.task_id)
                 return None
             case _:
                 assert_never(ended)
