@@ -1,4 +1,4 @@
-# An image of a node. docs/howto/service.md says how to run it.
+# An image of a node. docs/howto/operation.md says how to run it.
 # It has neither git nor Node.js, so it runs no coding agent.
 FROM python:3.14-slim AS build
 RUN python3 -m venv /opt/akshi

@@ -8,7 +8,7 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 PACKAGES = ("akshi_mesh", "identity", "sandbox", "sync")
-GUIDES = ("backup-and-upgrade", "connections", "monitoring", "service")
+GUIDES = ("connections", "operation")
 PAGES = ("troubleshooting", *(f"howto/{guide}" for guide in GUIDES))
 
 

@@ -31,7 +31,7 @@ DONE = PAGES | {
     "questions": Page.read(HOWTOS / "agents.md", "Ask a question and remember the conversation"),
     NATIVE: Page.read(HOWTOS / "libraries.md", "Run an existing program"),
 }
-DONE["labels"] = Page.read(ROOT / "docs" / "reference" / "approvals.md")
+DONE["labels"] = Page.read(ROOT / "examples" / "prompt_injection" / "README.md")
 MODEL_PORT = "11434"
 
 

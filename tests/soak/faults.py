@@ -39,7 +39,7 @@ from tests.soak.work import User
 
 # A node makes a copy every five minutes, so a shorter run has to ask for the copies.
 UNATTENDED_RUN_S_MIN = 480
-COPY_AGE_MS_MAX = 15 * 60_000  # as docs/howto/backup-and-upgrade.md promises
+COPY_AGE_MS_MAX = 15 * 60_000  # as docs/howto/operation.md promises
 
 
 def disturb_links(mesh: Mesh, seed: int, stopping: threading.Event) -> None:

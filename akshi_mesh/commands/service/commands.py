@@ -284,7 +284,7 @@ def _note_differences(session: Session, config: Config) -> None:
     if names := ", ".join(_missing_variables(config)):
         output.note(f"the service does not inherit {names} from this shell")
         output.hint(
-            "store each value in the vault (docs/reference/secrets.md), or in a systemd drop-in"
+            "store each value in the vault (docs/howto/operation.md), or in a systemd drop-in"
         )
 
 

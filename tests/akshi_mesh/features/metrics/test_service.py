@@ -92,7 +92,7 @@ def test_dashboard_and_reference_page_match_exported_metrics(tmp_path: Path) -> 
     for line in metrics(tmp_path).splitlines():
         if found := LINE.fullmatch(line):
             known[found[1]] = {"instance", *re.findall(r'(\w+)="', found[2] or "")}
-    page = (BOARD.parents[1] / "reference" / "node.md").read_text()
+    page = (BOARD.parents[1] / "reference" / "operation.md").read_text()
     assert {name for name in known if f"`{name}`" not in page} == set()
     board = json.loads(BOARD.read_text())
     targets = [target for panel in board["panels"] for target in panel["targets"]]
