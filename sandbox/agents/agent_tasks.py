@@ -569,7 +569,7 @@ class AgentTasks:
 
         whose = "" if self.spec.share_originators else lease.whose
         depth = math.inf if self._turn.holds(task.id) else len(task.chain)
-        request = ProcessRequest(whose, rights_of(task), depth, free_slot)
+        request = ProcessRequest(whose, rights_of(task), depth, free_slot, task.id)
         is_reserved = False
         try:
             with trio.CancelScope() as self._reserving[task.id]:

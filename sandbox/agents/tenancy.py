@@ -8,9 +8,10 @@ That happens for two reasons:
 
 A task's threads cannot be stopped from outside, and would run its `finally` blocks if it were
 cancelled. So all tasks of a process leave at once, and the process is killed as in a crash. Unlike
-a crash, this waits for a moment at which no call is running and no task has a retry mark.
+a crash, this waits for a moment at which no call is running and no task has a retry mark. After
+parking, the process stays if the runner can remove the tasks without running their code.
 
-Parking costs another import, and the replay fails if the agent's calls depend on the real clock. So
+Parking can cost an import, and the replay fails if the agent's calls depend on the real clock. So
 only a decision parks a task at once. For the `PARKED_WAITS`, the task stays until another needs its
 process or its lock. A task that has made one of the `DURABLE_CALLS` was written to be replayed, and
 also leaves after `PARK_AFTER_MS`. The pool asks `is_due` twice a second, and parks the tasks if the
@@ -114,12 +115,15 @@ class Tenancy:
     def restart(self) -> None:
         self.session.end(KillReason.RESTARTED)
 
-    def park(self) -> None:
+    def park(self, *, keeps_process: bool = False) -> bool:
         waiting = self._attempt.waiting()
         assert waiting is not None, "`may_park` comes first"
-        if self._attempt.park(waiting):
-            self.session.park()
+        if not self._attempt.park(waiting):
+            return False
+        self.session.park()
+        if not keeps_process:
             self.session.worker.kill()
+        return True
 
     def park_if_deciding(self) -> None:
         """If the task waits for a decision, park it once all tasks of its process are quiet."""

@@ -240,8 +240,12 @@ class Tenant(Protocol):
 
     def restart(self) -> None: ...
 
-    def park(self) -> None:
-        """Store what the task waits for, and end its attempt. Raises PortRefused."""
+    def park(self, *, keeps_process: bool = False) -> bool:
+        """Store what the task waits for, and end its attempt. Raises PortRefused.
+
+        Return False if the node cannot park tasks. With `keeps_process`, the caller must remove the
+        task from its process before the next checkpoint, or the process is killed after all.
+        """
 
 
 @runtime_checkable
@@ -276,6 +280,7 @@ class ProcessRequest:
     rights: object
     depth: float = 0  # of delegation; infinite if the agent's other tasks wait for this one
     free_slot: Callable[[], None] = lambda: None
+    task_id: bytes = b""
 
 
 class ReservingWorker(Protocol):

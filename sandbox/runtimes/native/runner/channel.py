@@ -32,6 +32,7 @@ from sandbox.runtimes.native.in_jail.runner.frames import (
     IDLENESS,
     NO_TASK,
     REPLAY,
+    UNWIND,
     AddressedParser,
     addressed,
 )
@@ -81,9 +82,15 @@ class RunnerChannel:
         self.open_calls = self._open_bytes = self._unread_chars = 0
         self._call_ended = Signal()
         self._given_up: dict[int, trio.Event] = {}  # for each open call, by the runner's number
-        self._blocking: dict[int, float] = {}  # the start of each call that blocks the event loop
+        self._blocking: dict[int, float] = {}  # the start of each call that blocks all tasks
         self._is_idle = False
         self._idleness_told = Signal()
+        self._unwound = Signal()
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether no task can make another call until the node answers one."""
+        return bool(self._blocking)
 
     @property
     def blocked_s(self) -> float:
@@ -114,7 +121,7 @@ class RunnerChannel:
                 task, step = self.table.find(task_id)
                 task = task if task and task.is_taken else None
                 if isinstance(frame, Call) and frame.function != "task.next":
-                    if task and flag:  # the call blocks the process's shared event loop
+                    if task and flag:  # the call blocks the shared event loop, or the only thread
                         task.blocks = True
                         self._blocking[frame.number] = trio.current_time()
                     self.open_calls += 1
@@ -128,6 +135,8 @@ class RunnerChannel:
                 elif frame == IDLENESS:
                     self._is_idle = flag
                     self._idleness_told.notify()
+                elif frame == UNWIND:
+                    self._unwound.notify()
                 elif not isinstance(frame, GuestReturned):
                     raise ProtocolBroken("worker", why="expected a host call or a result")
                 elif task:
@@ -142,6 +151,12 @@ class RunnerChannel:
         await self._send(NO_TASK, IDLENESS)
         await told.wait()
         return self._is_idle and not call_ended.is_set()  # a later result gives it work again
+
+    async def unwind(self) -> None:
+        """Wait until the runner has removed its tasks. It may exit instead, or never answer."""
+        unwound = self._unwound.watch()
+        await self._send(NO_TASK, UNWIND)
+        await unwound.wait()
 
     async def _deliver(self) -> NoReturn:
         while True:

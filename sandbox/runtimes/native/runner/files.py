@@ -19,6 +19,7 @@ _COPIED: Final = (
     "sandbox.runtimes.native.write_hints",
     *(f"{_RUNNER}.frames", f"{_RUNNER}.calls", f"{_RUNNER}.library_hints", f"{_RUNNER}.main"),
     *(f"{_RUNNER}.own_project", f"{_RUNNER}.idleness", f"{_RUNNER}.replayed_output"),
+    f"{_RUNNER}.unwinding",
 )
 _PLACEHOLDERS: Final = {  # for names that the codec imports, but only the node uses
     f"{_PRIVATE}/__init__.py": "",

@@ -185,7 +185,8 @@ class RunnerGroup:
     def dispatch(self) -> None:
         """Give the queued tasks their processes in order, and start those that are missing."""
         self.queue_reason = ""
-        spare = len(self._importing)  # processes that no earlier task in the queue will take
+        # These processes will soon be free, and no earlier task in the queue will take them.
+        spare = len(self._importing) + sum(process.is_vacating for process in self._alive())
         # Later tasks with the same isolation key and depth would meet the same obstacle.
         blocked: set[tuple[str, float]] = set()
         # Subtasks go first, so that no other task takes a process that was started for them.
@@ -197,6 +198,9 @@ class RunnerGroup:
                 # Only the first import shows how large a process is, so it runs alone.
                 if spare or (self._importing and not self._latest):
                     spare = max(0, spare - 1)
+                    self.queue_reason = _IMPORTING
+                    continue
+                if any(process.vacate_for(request) for process in self._alive()):
                     self.queue_reason = _IMPORTING
                     continue
                 if not (obstacle := self._obstacle(request)):

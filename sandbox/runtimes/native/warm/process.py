@@ -33,8 +33,9 @@ It is *killed* immediately when:
 
 - It has had no task for `IDLE_S`, which is ten minutes (`ProgramProcess`).
 - It is idle, and the pool needs its memory or its place (`RunnerPool.trim`).
-- All of its tasks are parked, or restarted in processes of their own (`sandbox.agents.tenancy`,
-  and `separate_if_blocked`).
+- Its tasks were parked (`sandbox.agents.tenancy`), and it has had no other for `VACANT_S`. It does
+  not wait if the runner cannot remove them (`in_jail/runner/unwinding.py`), or if it has grown.
+- All of its tasks are restarted in processes of their own (`separate_if_blocked`).
 - Its import fails or takes longer than `import_s`, or it sends an invalid frame.
 - The node has aborted all of its remaining tasks, for example at their time limit. A thread cannot
   be stopped from outside, but the other tasks of the process may finish first.
@@ -75,6 +76,9 @@ SERVED_MAX: Final = 10_000  # remembered task IDs; after that, a process may hav
 RESCAN_S: Final = 1.0  # the shortest pause between two scans of mounted folders
 RESCAN_SHARE: Final = 0.01  # of the time, which lengthens that pause for large folders
 BLOCKED_S: Final = 5.0  # most subtasks end sooner than other processes could import the agent
+RUNNER_ANSWER_S: Final = 5.0  # it takes milliseconds, unless the machine is overloaded
+VACANT_S: Final = 10.0  # after parking; tasks that come less often spend little time on imports
+GROWTH_SHARE: Final = 0.25  # of `memory_mb`; what parked tasks leave behind must not fail others
 _BLOCKED: Final = (
     "a blocking wait held up other tasks, so each task now gets its own process; "
     "in `async def answer`, wait with the NAME_async functions"
@@ -104,6 +108,10 @@ class RunnerProcess(ProgramProcess):
         self.size_bytes = 0
         self.is_shared = True  # False once its version of the agent has stopped sharing
         self.used_s = trio.current_time()
+        self.is_vacating = False  # it is about to be free, as its tasks are being parked
+        self._has_tried_vacating = False  # since its latest task came
+        self._import_bytes = 0
+        self._parked: set[str] = set()  # the IDs of the tasks that were parked here
         self._is_reserved = False
         self._is_retired = False
         self._served: set[str] = set()
@@ -129,17 +137,19 @@ class RunnerProcess(ProgramProcess):
     def suits(self, request: ProcessRequest) -> bool:
         """Return whether the task that made `request` may start here now."""
         state = self.state
-        if self._is_retired or self._finder.is_worn:
+        if self.is_vacating or not self._may_serve(request):
             return False
         if state in (RunnerState.IMPORTING, RunnerState.RESERVED):
             return False
-        if self.request is None:
-            return True
-        if self.request.whose != request.whose:
-            return False
-        if state is RunnerState.IDLE:
+        if self.request is None or state is RunnerState.IDLE:
             return True
         return self.request.rights == request.rights and self.has_room()
+
+    def _may_serve(self, request: ProcessRequest) -> bool:
+        # A replay must not find the globals that its own first attempt has changed.
+        if self._is_retired or self._finder.is_worn or request.task_id.hex() in self._parked:
+            return False
+        return self.request is None or self.request.whose == request.whose
 
     def has_room(self) -> bool:
         return self.is_shared and super().has_room()
@@ -151,8 +161,11 @@ class RunnerProcess(ProgramProcess):
             return []
         return [task.assignment.tenant for task in tasks if task.assignment.tenant]
 
-    def park_if_due(self, is_wanted: Callable[[], bool]) -> None:
-        """Park the tasks if all are due. `is_wanted` says if another task needs the process."""
+    def park_if_due(self, is_wanted: Callable[[], bool]) -> bool:
+        """Park the tasks if all are due. `is_wanted` says if another task needs the process.
+
+        Return whether they are due. They are parked later, and only if the runner is idle.
+        """
 
         def are_due() -> bool:
             tenants = self.tenants()
@@ -160,21 +173,72 @@ class RunnerProcess(ProgramProcess):
             return bool(tenants) and all(tenant.is_due(is_wanted=wanted) for tenant in tenants)
 
         async def park(channel: RunnerChannel) -> None:
-            # After a failed write, the remaining tasks wait in memory.
-            with suppress(PortRefused, trio.BrokenResourceError):
+            is_idle = False
+            with suppress(trio.BrokenResourceError), trio.move_on_after(RUNNER_ANSWER_S):
                 is_idle = await channel.is_idle()
-                # A surplus call is on its way to its task's attempt, or its result is coming back.
-                is_idle &= channel.open_calls <= sum(task.waiting_calls for task in self.tenants())
-                if is_idle and not self.is_ending and are_due():
-                    for tenant in self.tenants():
-                        tenant.park()
-                    self.on_room()  # at once, or other processes would make the same room
-            self._is_parking = False
+            # A surplus call is on its way to its task's attempt, or its result is coming back.
+            is_idle &= channel.open_calls <= sum(task.waiting_calls for task in self.tenants())
+            is_parked = is_idle and not self.is_ending and are_due() and self._park_tasks()
+            if is_parked:
+                await self._vacate(channel)
+            self._is_parking = self.is_vacating = False
+            self.on_room()
+            if is_parked:
+                await self._end_unless_used()
 
         is_free = not (self._is_parking or self.is_ending)
-        if self._channel and self._nursery and is_free and are_due():
-            self._is_parking = True
-            self._nursery.start_soon(park, self._channel)
+        if not (self._channel and self._nursery and is_free and are_due()):
+            return False
+        self._is_parking = True
+        self._nursery.start_soon(park, self._channel)
+        return True
+
+    def vacate_for(self, request: ProcessRequest) -> bool:
+        """Start parking tasks that are blocked on decisions, if `request` could then run here."""
+        is_blocked = self._channel is not None and self._channel.is_blocked
+        # A runner that was not idle may never be, so the queue waits for it only once.
+        if not is_blocked or self._has_tried_vacating or not self._may_serve(request):
+            return False
+        self.is_vacating = self._has_tried_vacating = self.park_if_due(lambda: False)
+        return self.is_vacating
+
+    def _park_tasks(self) -> bool:
+        try:
+            return all(tenant.park(keeps_process=True) for tenant in self.tenants())
+        except PortRefused:  # the remaining tasks wait in memory
+            return False
+
+    async def _vacate(self, channel: RunnerChannel) -> None:
+        """Have the runner remove the tasks that were just parked, or else kill it."""
+        tasks = list(self._table.tasks.values())
+        # The agent would see a library's request fail before the runner could stop its code.
+        has_request = sum(task.calls.waiting for task in tasks) > channel.open_calls
+        if has_request or self._is_retired:
+            self.kill()
+            return
+        self.is_vacating = True
+        for task in tasks:
+            self._parked.add(task.id)
+            self._table.remove(task)
+            task.end(None)
+        self._count_tasks()
+        self.on_room()  # at once, or other processes would make the same room
+        is_reusable = False
+        with suppress(trio.BrokenResourceError), trio.move_on_after(RUNNER_ANSWER_S):
+            # No checkpoint may come before this. The frame must precede the faults with which
+            # `task.end` has answered the open calls, so that the runner ignores those.
+            await channel.unwind()
+            await self.measure()
+            is_reusable = self.size_bytes - self._import_bytes < GROWTH_SHARE * self.memory_bytes
+        if not is_reusable or len(self._parked) >= SERVED_MAX:
+            self.kill()
+
+    async def _end_unless_used(self) -> None:
+        self.used_s = parked_s = trio.current_time()
+        self._start_idle_timer()
+        await trio.sleep(VACANT_S)
+        if self.is_idle and self.used_s == parked_s:
+            self.kill()
 
     def separate_if_blocked(self, stop_sharing: Callable[[], None]) -> None:
         """Restart the tasks in processes of their own, if one has blocked the others for long.
@@ -206,6 +270,7 @@ class RunnerProcess(ProgramProcess):
 
     def add(self, task: ProgramTask) -> None:
         super().add(task)
+        self._has_tried_vacating = False
         if len(self._served) < SERVED_MAX:
             self._served.add(task.id)
 
@@ -270,6 +335,7 @@ class RunnerProcess(ProgramProcess):
         with trio.move_on_after(self.import_s):
             hello = await channel.hello()
         await self.measure()
+        self._import_bytes = self.size_bytes
         self.hello = hello
         self._table.overlaps = hello.is_async
         self._start_idle_timer()

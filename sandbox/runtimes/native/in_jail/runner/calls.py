@@ -54,6 +54,10 @@ class Err(Exception):
         self.value = value
 
 
+class TaskUnwound(BaseException):
+    """Raised by the calls of a parked task, to remove it from the process (`unwinding.py`)."""
+
+
 @dataclass(eq=False)
 class RunnerTask:
     id: str
@@ -76,6 +80,8 @@ class NodeLink:
         self.only_task_id = ""  # for threads that no task started, unless tasks overlap
         self.results: dict[int, Future[Any]] = {}
         self.numbers = itertools.count()
+        self.loop: asyncio.AbstractEventLoop | None = None  # the main thread's
+        self.is_unwinding = False
         self._sending = threading.RLock()  # a finalizer may print while its thread holds this
 
     def send(self, task_id: str, frame: Frame, *, flag: bool = False) -> None:
@@ -139,6 +145,8 @@ def _start(task: RunnerTask, function: str, *arguments: Any) -> Future[Any]:
             raise TypeError(f"{function} expected an unsigned 32-bit int, but got {argument!r:.80}")
         if kind != "u" and not isinstance(argument, str):
             raise TypeError(f"{function} expected a str, but got {argument!r:.80}")
+    if link.is_unwinding:
+        raise TaskUnwound
     _raise_if_abandoned()
     if function == _FETCH:
         arguments = (_request(*arguments),)
@@ -148,8 +156,14 @@ def _start(task: RunnerTask, function: str, *arguments: Any) -> Future[Any]:
     pending = link.results[frame.number] = Future()
     is_decision = function == _FETCH and arguments[0].startswith(_DECISION_START)
     may_wait = is_decision or _may_wait(function, arguments)
-    link.send(task.id, frame, flag=may_wait and akshi_agent._header_value("") != "")
+    blocks_loop = may_wait and akshi_agent._header_value("") != ""
+    link.send(task.id, frame, flag=blocks_loop or (is_decision and _is_only_thread()))
     return pending
+
+
+def _is_only_thread() -> bool:
+    working = [thread for thread in threading.enumerate() if not thread.daemon]
+    return working == [threading.current_thread()]
 
 
 def _may_wait(function: str, arguments: Sequence[Any]) -> bool:

@@ -10,6 +10,7 @@ from sandbox.hostcall import Chunk, Frame, FrameKind
 NO_TASK: Final = "00" * 32
 CANCEL: Final = Chunk(b"")
 IDLENESS: Final = Chunk(b"idle?")  # the node's question, and with its flag the runner's answer
+UNWIND: Final = Chunk(b"unwind")  # the node has parked all tasks; the runner confirms with the same
 REPLAY: Final = Chunk(b"replay")  # precedes a task that has stored calls to repeat
 GIVEN_UP_BYTES: Final = 4
 

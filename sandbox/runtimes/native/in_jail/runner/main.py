@@ -30,9 +30,15 @@ from akshi._places import inherit_places
 from akshi._strands import follow_strands
 
 from sandbox.hostcall import Answer, FrameKind, GuestReturned, Run
-from sandbox.runtimes.native.in_jail.runner import calls, idleness, replayed_output
+from sandbox.runtimes.native.in_jail.runner import calls, idleness, replayed_output, unwinding
 from sandbox.runtimes.native.in_jail.runner.calls import RunnerTask, link
-from sandbox.runtimes.native.in_jail.runner.frames import IDLENESS, NO_TASK, REPLAY, AddressedParser
+from sandbox.runtimes.native.in_jail.runner.frames import (
+    IDLENESS,
+    NO_TASK,
+    REPLAY,
+    UNWIND,
+    AddressedParser,
+)
 from sandbox.runtimes.native.in_jail.runner.library_hints import library_hint
 from sandbox.runtimes.native.in_jail.runner.own_project import OwnProject
 from sandbox.runtimes.native.write_hints import write_hint
@@ -49,7 +55,7 @@ def main() -> NoReturn:
     link.socket = connected = socket.socket(fileno=int(sys.argv.pop()))
     connected.set_inheritable(False)
     _install_hooks()
-    loop = calls.RunnerLoop()
+    link.loop = loop = calls.RunnerLoop()
     asyncio.set_event_loop(loop)  # clients that the import creates are bound to it
     is_async = False
     try:
@@ -148,6 +154,9 @@ def _listen(
                     replayed_output.begin(task_id)
                 elif frame == IDLENESS:
                     link.send(NO_TASK, IDLENESS, flag=idleness.is_idle())
+                elif frame == UNWIND:
+                    unwinding.unwind(main.__code__)
+                    link.send(NO_TASK, UNWIND)
                 elif loop.is_running() and (task := link.tasks.get(task_id)):
                     loop.call_soon_threadsafe(loop.call_later, _CANCEL_GRACE_S, _cancel, task)
     except BaseException:
@@ -219,6 +228,8 @@ def _returned(text: str) -> GuestReturned:
 def _failed(failure: BaseException) -> GuestReturned:
     if link.socket is None and isinstance(failure, SystemExit):  # a forked child
         raise failure
+    if link.is_unwinding:  # the node ignores the result of a parked task
+        return _returned("")
     why = _cleaned(_why(failure)) if isinstance(failure, _FAILURES) else _explained(failure)
     return GuestReturned(
         ok=False, text=why[:_RESULT_CHARS_MAX], fuel_used=0, is_bug=is_bug(failure)

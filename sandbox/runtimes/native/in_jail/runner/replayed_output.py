@@ -33,6 +33,8 @@ def end(task_id: str) -> None:
 
 
 def _write(to_pipe: Callable[[str], int], text: str) -> int:
+    if link.is_unwinding:  # `threading` and `asyncio` would report `TaskUnwound` as an error
+        return len(text)
     # A step has an ID of its own, and its body is never replayed, so its lines take the pipe.
     task_id = akshi_agent._current_task_id()
     begun = _unlogged.get(task_id)
