@@ -18,6 +18,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.secrets import operations
 from akshi_mesh.features.secrets.operations import SecretInfo
 from akshi_mesh.presentation import human
+from akshi_mesh.storage.hold import CONFIRM
 
 Name = Annotated[str, Argument("NAME", help="Name of the secret.")]
 # Catches a secret that was typed as an argument, so that no error message repeats it.
@@ -179,6 +180,9 @@ def _print_list(rows: Sequence[SecretInfo]) -> None:
     for why in sorted({row.why for row in rows if row.why}):
         output.note(why)
     _warn_of_weak(rows)
+    if any(row.state == "on hold" for row in rows):
+        output.note("this node is on hold, and sends no secret until you confirm its access")
+        output.hint(CONFIRM)
 
 
 def _row(row: SecretInfo) -> Sequence[str]:

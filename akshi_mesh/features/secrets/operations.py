@@ -12,6 +12,8 @@ from akshi_mesh.api.operation import Operations
 if TYPE_CHECKING:
     from akshi_mesh.features.secrets.service import SecretsService
 
+SecretState = Literal["ready", "on hold", "revoked", "no value", "locked"]
+
 
 @dataclass(frozen=True, slots=True)
 class SecretInfo:
@@ -37,7 +39,7 @@ class SecretInfo:
     agent: str | None
     source: str
     key: Literal["keyring", "systemd", "file", "passphrase"] | None
-    state: Literal["ready", "revoked", "no value", "locked"]
+    state: SecretState
     why: str
     is_weak: bool
     revoked: tuple[str, ...]

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 import trio
 
@@ -27,7 +27,7 @@ from akshi_mesh.features.secrets.known import (
     passed_variables,
 )
 from akshi_mesh.features.secrets.late_keyring import unlock_later
-from akshi_mesh.features.secrets.operations import SecretInfo
+from akshi_mesh.features.secrets.operations import SecretInfo, SecretState
 from akshi_mesh.features.secrets.vault import LIST, KeyKind
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import wall_ms
@@ -68,6 +68,7 @@ class SecretsService:
     now_ms: Callable[[], int]
     reserve: DiskReserve | None = None
     owner_call: OwnerCall | None = None
+    is_on_hold: Callable[[], bool] = lambda: False
 
     def __post_init__(self) -> None:
         self._is_on_a_loop = False  # true on a running node, whose event loop must not block
@@ -367,13 +368,13 @@ class SecretsService:
             last_used_ms=max((use.last_ms for use in uses), default=None),
         )
 
-    def _state(
-        self, held: Held, revoked: Sequence[str]
-    ) -> Literal["ready", "revoked", "no value", "locked"]:
+    def _state(self, held: Held, revoked: Sequence[str]) -> SecretState:
         if held.value is None:
             return "locked" if held.source == "box" else "no value"
         for_all = ANY in revoked or (held.binding.agent is not None and bool(revoked))
-        return "revoked" if for_all else "ready"
+        if for_all:
+            return "revoked"
+        return "on hold" if self.is_on_hold() else "ready"
 
     @contextmanager
     def _recorded(
@@ -465,4 +466,5 @@ def _service(node: NodeContext | StoppedNode, known: KnownSecrets) -> SecretsSer
         now_ms=wall_ms,
         reserve=node.reserve,
         owner_call=node.call,
+        is_on_hold=lambda: node.hold.holds(AccessKind.SECRETS),
     )

@@ -12,6 +12,7 @@ from akshi_mesh.cli.secret_input import ask_value
 from akshi_mesh.errors import UsageError
 from akshi_mesh.process import passphrase
 from akshi_mesh.program.main import main
+from akshi_mesh.storage.hold import AccessKind, place_hold
 from identity.files import create_node_key
 
 pytestmark = pytest.mark.slow("processes")
@@ -155,6 +156,23 @@ def test_set_rotate_revoke_and_remove_without_a_node(cli: Typed) -> None:
     assert (row["name"], row["state"], row["key"]) == ("token", "ready", "file")
     assert cli("secrets", "remove", "token")[1] == "removed: token\n"
     assert cli("secrets", "remove", "token")[0] == 2
+
+
+def test_list_shows_a_hold_until_it_is_confirmed(cli: Typed, home: Path) -> None:
+    def states() -> list[str]:
+        lines = cli("secrets", "list", "--json")[1].splitlines()
+        return [json.loads(line)["state"] for line in lines]
+
+    cli("secrets", "set", "kept", "--endpoint", "a.example")
+    cli("secrets", "set", "leaked", "--endpoint", "b.example")
+    cli("secrets", "revoke", "leaked")
+    place_hold(home / "node.hold", [AccessKind.MONEY], "its database was repaired")
+    assert states() == ["ready", "revoked"]
+    place_hold(home / "node.hold", [AccessKind.SECRETS], "it was restored")
+    assert states() == ["on hold", "revoked"]
+    assert cli("secrets", "list")[2].endswith(f"--home {home} trust confirm\n")
+    assert cli("trust", "confirm")[0] == 0
+    assert states() == ["ready", "revoked"]
 
 
 def test_set_needs_no_endpoint_if_config_names_one(cli: Typed, home: Path) -> None:
