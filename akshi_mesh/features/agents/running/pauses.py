@@ -16,6 +16,7 @@ from akshi_mesh.context.posts import NewPost
 from akshi_mesh.features.agents.running.call_log import CallLog
 from akshi_mesh.features.agents.running.redaction import SecretRedactor, without_secrets
 from akshi_mesh.presentation import human
+from akshi_mesh.presentation.diagnostics import with_home_options
 from akshi_mesh.process.containment import contained
 from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.agents.answers import WaitMark
@@ -170,7 +171,7 @@ class PauseAdapter:
             key=os.urandom(32),  # a peer that could guess it could suppress the post
             agent=agent,
             context=DeviceContext(self.mesh.me, CONVERSATION),
-            text=text,
+            text=with_home_options(text, absolute=True),
             label=CLEAN,
             reason="failure",
         )

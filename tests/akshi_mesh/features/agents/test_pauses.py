@@ -1,12 +1,15 @@
 """What the task engine, the sender and the owner see of a task that an error has paused."""
 
 import json
+import shlex
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 import trio
 
 from akshi_mesh.features.agents.running.pauses import POST_PAUSE_S, PauseAdapter
+from akshi_mesh.presentation import diagnostics
 from sandbox.agents.answers import WaitMark
 from sync.tasks.events import TaskHeld, TaskLimits, TaskParked, TaskResumed
 from sync.tasks.messages import HELD, Failed, status_text
@@ -154,6 +157,18 @@ async def test_owner_gets_one_post_a_minute_and_hears_of_every_pause(autojump_cl
         "An error has paused 20 tasks of echo.",
     ]
     assert not any("KeyError" in post.text for post in desk.posts)
+
+
+async def test_commands_in_a_post_select_the_home_from_any_folder():
+    desk = Desk()
+    diagnostics.remember_node(home=Path("office"), config=None)
+    try:
+        task_id = desk.pause(desk.start())
+    finally:
+        diagnostics.remember_node(home=None, config=None)
+    program = f"akshi-node --home {shlex.quote(str(Path.cwd() / 'office'))}"
+    assert f"{program} task get {task_id.hex()[:8]}" in desk.posts[0].text
+    assert f"{program} task resume --agent echo" in desk.posts[0].text
 
 
 def test_wait_that_a_replay_has_not_reached_counts_too():
