@@ -55,6 +55,7 @@ Data = Annotated[
 ]
 # The outcomes that a task's state does not show.
 _OUTCOMES: Final = {"unknown": "unknown; find out before you send it again", "rejected": "rejected"}
+_NEVER_STARTED: Final = "failed; it never started"
 MessageId = Annotated[
     str | None,
     Option(
@@ -488,7 +489,7 @@ def get(
         output.print_json(result if save is None else {**result, "saved": saved})
         return
     why, _, trace = task["why"].partition("\n")
-    outcome = _OUTCOMES.get(task.get("outcome") or "")
+    outcome = _NEVER_STARTED if _is_refused(task) else _OUTCOMES.get(task.get("outcome") or "")
     output.print_table(
         [
             ("id      ", task["id"]),
@@ -546,11 +547,16 @@ def _stage_of(task: TaskInfo) -> str:
     return "" if task["state"] == TaskState.COMPLETED else task.get("stage", "")
 
 
+def _is_refused(task: TaskInfo) -> bool:
+    """Return whether a task has the state `rejected`, which is not the outcome of that name."""
+    return task["state"] == TaskState.REJECTED and task.get("outcome") == "failed"
+
+
 def _state_of(task: TaskInfo) -> str:
     """Return a task's state, and its outcome if the state does not show it."""
     word = TaskState(task["state"]).word
-    if task.get("outcome") == "unknown":
-        return f"{word}, outcome unknown"
+    if task.get("outcome") == "unknown" or _is_refused(task):
+        return f"{word}, outcome {task['outcome']}"
     return f"{word}, rejected" if task.get("outcome") == "rejected" else word
 
 

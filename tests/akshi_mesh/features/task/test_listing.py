@@ -1,8 +1,10 @@
 """Paging through tasks and conversations that have equal times."""
 
+import json
 import random
 from functools import partial
 from itertools import count
+from typing import get_args
 
 import pytest
 import trio
@@ -10,8 +12,12 @@ import trio
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.task import listing
 from akshi_mesh.features.task.conversations import cursor_of, page_start
+from akshi_mesh.features.task.operations import Outcome
+from akshi_mesh.features.task.outcome import outcome_of
 from sandbox.pacing.rate import LoopShare
 from sync.tasks.conversations import account_of_client
+from sync.tasks.events import AgentReady, AgentStopped
+from sync.tasks.states import TaskState
 from tests.akshi_mesh.features.pool.world import now, open_world
 
 
@@ -93,6 +99,31 @@ async def test_filters_find_paused_old_and_doubtful_tasks(autojump_clock):
         assert await ids(waiting_over_s=0.03) == [paused, old]
         with pytest.raises(BadRequest):
             await ids(waiting_over_s=-1)
+
+
+async def test_each_ended_task_is_listed_under_exactly_its_own_outcome(autojump_clock):
+    async with open_world() as world:
+        ann, (bob,) = await world.pool(1)
+        bob.engine.handle_task_event(AgentStopped("clerk"))
+        expired = ann.submit(peer=bob.me, expires_ms=now().wall_ms + 5_000)
+        await ann.wait_ended(expired)
+        bob.engine.handle_task_event(AgentReady("clerk"))
+        completed, withdrawn = (ann.submit(peer=bob.me) for _ in range(2))
+        ann.cancel_task(withdrawn)
+        await ann.wait_ended(completed, withdrawn)
+        await trio.sleep(5)
+        for site in (ann, bob):
+            listed = partial(lister(site), limit=9)
+            views = [site.engine.tasks.views.get(task["id"]) for task in await listed()]
+            shown = {view.id: outcome_of(view, json.loads(view.result)) for view in views}
+            found = [
+                (task["id"], outcome)
+                for outcome in get_args(Outcome)
+                for task in await listed(outcome=outcome)
+            ]
+            assert sorted(found) == sorted(shown.items())
+            assert (shown[completed], shown[expired]) == ("completed", "failed")
+            assert site.engine.tasks.views.get(expired).state is TaskState.REJECTED
 
 
 async def test_cursor_gives_each_conversation_once(autojump_clock):

@@ -54,3 +54,16 @@ def test_coding_job_output_has_short_ids_only_on_terminal(is_terminal, monkeypat
     for text in (got, watched):
         hint = "task checkout bob/reader --conversation 'a fix' --device bob"
         assert hint in text
+
+
+def test_task_that_never_started_shows_the_outcome_that_finds_it(monkeypatch, capsys, tmp_path):
+    task = info("TASK_STATE_REJECTED") | {"pool": "", "outcome": "failed"}
+    results = RESULTS | {operations.get: task, operations.list_: [task]}
+    monkeypatch.setattr(Session, "call", lambda _, operation, *__, **___: results.get(operation))
+    monkeypatch.setattr(commands, "_names", lambda _: lambda _: "bob")
+    session = Session(Home(tmp_path, tmp_path), None, as_json=False, wiring=wiring)
+    commands.get(session, TASK_ID)
+    rows = [line.split()[:2] for line in capsys.readouterr().out.splitlines()]
+    assert ["outcome", "failed;"] in rows
+    commands.list_tasks(session)
+    assert "rejected, outcome failed" in capsys.readouterr().out
