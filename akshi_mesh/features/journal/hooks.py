@@ -1,4 +1,4 @@
-"""Record that the journals come from a backup."""
+"""Keep the facts about journals true after a restore, a repair or a recovery."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ if TYPE_CHECKING:
 
 def fill(hooks: HomeHooks) -> None:
     hooks.on_restore.append(_note_restore)
+    hooks.on_loss.append(_mark_if_lost)
+    hooks.on_recovery["labels of API clients' entries"] = lambda _, new, __: _mark_clients(new)
 
 
 def _note_restore(database: Database) -> None:
@@ -18,3 +20,15 @@ def _note_restore(database: Database) -> None:
     from sync.journal.tables.arrival_marks import note_restore
 
     note_restore(database, wall_ms())
+
+
+def _mark_if_lost(database: Database, tables: frozenset[str]) -> str:
+    if "client_journals" in tables:
+        _mark_clients(database)
+    return ""
+
+
+def _mark_clients(database: Database) -> None:
+    from sync.journal.tables.writes import rebuild_client_journals
+
+    rebuild_client_journals(database)

@@ -5,7 +5,7 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from identity.keys import Did
+from identity.keys import PUBLIC_KEY_BYTES, Did
 from sync.clock import DAY_MS
 from sync.journal.content import PATCH_MARK
 from sync.journal.entry import Entry, EntryPlace, LogName
@@ -50,6 +50,17 @@ WRITES_SCHEMA: Final = (
         gaps TEXT NOT NULL, doubted_from INTEGER, PRIMARY KEY (peer, log)
     ) STRICT, WITHOUT ROWID""",
 )
+# An entry in `tree_bin` is hidden, but an undo brings it back.
+_POSSIBLE_CLIENT_ENTRIES: Final = """
+    WITH logs AS (
+        SELECT l.id, key, name, author FROM journal_logs l JOIN journal_names n ON n.id = journal
+    )
+    SELECT * FROM (
+        SELECT name, author, data FROM logs JOIN journal_entries ON log = id
+        UNION ALL SELECT name, author, data FROM logs JOIN tree_bin ON log = key
+        UNION ALL SELECT journal, author, data FROM journal_unsealed
+    ) WHERE instr(data, CAST('/client.' AS BLOB))
+"""
 
 
 class PendingCheck(NamedTuple):
@@ -64,9 +75,9 @@ def note_returned(
     database: SqlConnection, log: LogName, start: int, entries: Sequence[bytes], *, me: bytes
 ) -> None:
     """Note the API clients and the idempotency keys in own entries that a peer has returned."""
-    originator = f"{Did(log.author)}/client.".encode()
+    originator = _client_prefix(log.author)
     if any(originator in data for data in entries):
-        database.execute("INSERT OR IGNORE INTO client_journals VALUES (?)", (log.journal,))
+        add_client_journal(database, log.journal)
     # The message may repeat entries that were stored before, and only the stored ones are verified.
     for seq, data in database.rows(
         "SELECT seq, data FROM journal_logs CROSS JOIN journal_entries ON log = id"
@@ -218,6 +229,22 @@ def charge_for_keys(database: SqlConnection, client: str, size_bytes: int) -> No
 def add_client_journal(database: SqlConnection, journal: str) -> None:
     sql = "INSERT OR IGNORE INTO client_journals VALUES (?)"
     database.execute(sql, (journal,))
+
+
+def rebuild_client_journals(database: SqlConnection) -> None:
+    """Add each journal that has an API client's entry, after a repair or a recovery.
+
+    The mark is permanent, so marking all journals would be too coarse. Signed entries name their
+    client, and those that peers return later pass through `note_returned`.
+    """
+    for journal, author, data in database.execute(_POSSIBLE_CLIENT_ENTRIES):
+        if len(author) == PUBLIC_KEY_BYTES and _client_prefix(author) in data:
+            add_client_journal(database, journal)
+
+
+def _client_prefix(author: bytes) -> bytes:
+    """Return how the originator begins in an entry that `author` has signed for an API client."""
+    return f"{Did(author)}/client.".encode()
 
 
 def charge_for_entries(

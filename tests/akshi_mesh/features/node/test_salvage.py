@@ -22,6 +22,7 @@ from identity.files import load_trust, save_trust
 from sandbox.rules.labels import Label
 from sync.journal.check import salvage_journals
 from sync.journal.feed import JournalFeed
+from sync.journal.tables.writes import add_client_journal
 from sync.storage.database import Database
 from tests.device_groups import key
 from tests.sync.journal.erasing import OTHERS, TEXTS, ErasingMesh, numbered, remove_all
@@ -128,6 +129,36 @@ def test_repair_holds_only_what_the_lost_table_guards(store, table, kinds):
     store.repair()
     hold = read_hold(Home(store.path.parent).hold_path)
     assert (hold and hold.kinds) == kinds
+
+
+def write_as_client(store, journal, *, is_signed=True):
+    node = store.node
+    originator = f"{node.key.did}/client.app"
+    with node.database.transaction():
+        node.engine.append(
+            journal, node.id, tag="", text="a", originator=originator, now=store.mesh.now
+        )
+        add_client_journal(node.database, journal)
+        if is_signed:
+            node.engine.flush(store.mesh.now)
+
+
+@pytest.mark.parametrize("is_signed", [True, False])
+def test_journal_of_a_client_stays_untrusted_if_the_repair_loses_that_mark(store, is_signed):
+    store.mesh.append(store.node, ["see src/client.py"])
+    write_as_client(store, "inbox", is_signed=is_signed)
+    store.flip("client_journals", offset=0)
+    assert "table client_journals" in marked(store.repair(), "is_lost")
+    assert store.node.view.has_client_entries("inbox")
+    assert not store.node.view.has_client_entries("notes")
+
+
+def test_recovered_entries_of_a_client_make_their_journal_untrusted(store):
+    write_as_client(store, "inbox")
+    store.set_aside()
+    store.recover()
+    assert store.node.view.has_client_entries("inbox")
+    assert not store.node.view.has_client_entries("notes")
 
 
 def test_repair_row_by_row_keeps_labels_and_unsigned_entries(store):
