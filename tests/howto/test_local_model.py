@@ -18,7 +18,7 @@ from tests.howto.workbench import ROOT
 pytestmark = pytest.mark.slow
 
 PAGE = Page.read(ROOT / "docs" / "howto" / "models.md")
-PAGE_OF_CHAT = ROOT / "docs" / "reference" / "chat.md"
+PAGE_OF_CHAT = ROOT / "docs" / "howto" / "assistant.md"
 MODEL_MS = 240_000  # for one answer on a busy machine
 
 
@@ -33,7 +33,7 @@ def test_real_model_calls_tools_and_returns_structured_data(
 
 
 def chat_in_a_browser(home: Path, may_end: threading.Event) -> None:
-    """The assistant of docs/reference/chat.md streams its answer and remembers the conversation."""
+    """The agent of docs/howto/assistant.md streams its answer and remembers the conversation."""
     Path("helper.py").write_text(Page.read(PAGE_OF_CHAT).files["helper.py"])
     assert os.system("akshi-node agents add helper.py --cap inference < /dev/null") == 0
     with connect(home=home) as node, sync_playwright() as playwright:

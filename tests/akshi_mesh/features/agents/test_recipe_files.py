@@ -25,12 +25,12 @@ def read(folder, changes):
     return read_recipe(folder / "it.toml")
 
 
-def test_the_built_in_recipes_and_the_guides_example_are_valid(tmp_path):
+def test_the_built_in_recipes_and_the_example_are_valid(tmp_path):
     for name in recipes.names():
         path = Path(recipes.__file__).with_name(f"{name}.toml")
         assert read_recipe(path) == recipes.CodingRecipe.named(name)
     path = tmp_path / "claude.toml"
-    path.write_text(Page.read(ROOT / "docs/howto/coding-agent.md").files[path.name])
+    path.write_text(Page.read(ROOT / "examples/claude_agent/README.md").files[path.name])
     assert json.loads(read_recipe(path).home[".claude/settings.json"])
 
 
