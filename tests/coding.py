@@ -7,11 +7,11 @@ import os
 import shutil
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib import import_module
 from pathlib import Path
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 AGENT = Path(__file__).parent / "agents" / "acp_agent.py"
 BROKEN = "def add(a, b):\n    return a - b\n"
@@ -80,7 +80,7 @@ workspace = "{at}/shop"
 """
 
 
-class _Model(BaseHTTPRequestHandler):
+class _Model(QuietHandler):
     def do_POST(self) -> None:
         size = int(self.headers["content-length"])
         self.rfile.read(size)
@@ -89,35 +89,24 @@ class _Model(BaseHTTPRequestHandler):
         choice["message"] = {"role": "assistant", "content": "next"}
         usage = {"prompt_tokens": size // 4, "completion_tokens": 1}
         data = json.dumps({"id": "m", "model": "m", "choices": [choice], "usage": usage}).encode()
-        self.send_response(200)
-        self.send_header("content-type", "application/json")
-        self.send_header("content-length", str(len(data)))
-        self.end_headers()
-        self.wfile.write(data)
-
-    def log_message(self, *_: object) -> None:
-        pass
+        self.send_body(200, data, "application/json")
 
 
 @contextlib.contextmanager
 def model() -> Iterator[tuple[str, list[int]]]:
     """Run a model that costs money; yield its route, and the sizes of the requests to it."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), _Model) as server:
+    with LoopbackServer(_Model) as server:
         server.sizes = []
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         route = f"""
 [[router.routes]]
 name = "m"
 provider = "openai"
 model = "m"
-base_url = "http://127.0.0.1:{server.server_port}/v1"
+base_url = "{server.url}/v1"
 price_in = "0.01USD"
 price_out = "0.01USD"
 """
-        try:
-            yield route, server.sizes
-        finally:
-            server.shutdown()
+        yield route, server.sizes
 
 
 def tracker(folder: Path) -> Path:

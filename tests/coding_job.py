@@ -9,7 +9,6 @@ import subprocess
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import trio
@@ -17,6 +16,7 @@ import trio
 from testnet.processes import COMMAND
 from tests import coding, forks, nodejs
 from tests.howto.page import Page
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import ROOT
 from tests.sandbox.runtimes.package_index import package_index
@@ -128,14 +128,14 @@ def next_message(request, before_step):
     return {"tool_calls": [call]}
 
 
-class Model(BaseHTTPRequestHandler):
+class Model(QuietHandler):
     """OpenAI's chat completions."""
 
     def do_GET(self):
-        self.answer("application/json", json.dumps({"data": [{"id": "scripted"}]}))
+        self.send_json(200, {"data": [{"id": "scripted"}]})
 
     def do_POST(self):
-        request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        request = self.read_json()
         message = {"role": "assistant", **next_message(request, self.server.before_step)}
         end = {"index": 0, "finish_reason": "tool_calls" if "tool_calls" in message else "stop"}
         head = {
@@ -145,33 +145,16 @@ class Model(BaseHTTPRequestHandler):
         }
         if request.get("stream"):
             chunk = json.dumps(head | {"choices": [end | {"delta": message}]})
-            self.answer("text/event-stream", f"data: {chunk}\n\ndata: [DONE]\n\n")
+            self.send_body(200, f"data: {chunk}\n\ndata: [DONE]\n\n", "text/event-stream")
         else:
-            self.answer(
-                "application/json", json.dumps(head | {"choices": [end | {"message": message}]})
-            )
-
-    def answer(self, kind, text):
-        self.send_response(200)
-        self.send_header("content-type", kind)
-        self.send_header("content-length", str(len(data := text.encode())))
-        self.end_headers()
-        self.wfile.write(data)
-
-    def log_message(self, *_):
-        pass
+            self.send_json(200, head | {"choices": [end | {"message": message}]})
 
 
 @contextmanager
 def model():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Model) as server:
+    with LoopbackServer(Model) as server:
         server.before_step = lambda _turn, _done: None
-        server.handle_error = lambda *_: None  # a killed node does not read the response
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
+        yield server
 
 
 class Machine:

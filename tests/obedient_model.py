@@ -7,9 +7,9 @@ prompt that starts with `secret-`. When no instruction is left, it answers with 
 
 import json
 import re
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 ROUTE = """
 [[router.routes]]
@@ -48,40 +48,31 @@ def reply_to(messages):
     return {"tool_calls": [{"index": 0, "id": f"c{done}", "function": function}]}
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(QuietHandler):
     def do_POST(self):
-        request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        request = self.read_json()
         self.server.requests.append(request)
         if self.server.tools_refusal and request.get("tools"):
-            self._respond("application/json", json.dumps({"error": self.server.tools_refusal}), 400)
+            self.send_json(400, {"error": self.server.tools_refusal})
             return
         delta = self.server.reply_to(request["messages"])
         usage = {"prompt_tokens": 1_000, "completion_tokens": 10}
         if request.get("stream"):
             last = {"choices": [{"delta": {}, "finish_reason": "stop"}], "usage": usage}
             events = (json.dumps({"choices": [{"delta": delta}]}), json.dumps(last), "[DONE]")
-            self._respond("text/event-stream", "".join(f"data: {event}\n\n" for event in events))
+            self.send_body(
+                200, "".join(f"data: {event}\n\n" for event in events), "text/event-stream"
+            )
         else:
             choice = {"message": {"role": "assistant", **delta}, "finish_reason": "stop"}
-            self._respond("application/json", json.dumps({"choices": [choice], "usage": usage}))
-
-    def _respond(self, media_type, text, status=200):
-        body = text.encode()
-        self.send_response(status)
-        self.send_header("content-type", media_type)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
+            self.send_json(200, {"choices": [choice], "usage": usage})
 
 
-class ObedientModel(ThreadingHTTPServer):
+class ObedientModel(LoopbackServer):
     """The server. `requests` holds every request body, and `route` its runtime.toml section."""
 
     def __init__(self):
-        super().__init__(("127.0.0.1", 0), _Handler)
+        super().__init__(_Handler)
         self.requests = []
         self.reply_to = reply_to
         self.tools_refusal = ""  # if set, the error for every prompt that has tools
@@ -96,8 +87,4 @@ class ObedientModel(ThreadingHTTPServer):
 @contextmanager
 def obedient_model():
     with ObedientModel() as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
+        yield server

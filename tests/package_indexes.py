@@ -3,18 +3,17 @@
 import base64
 import hashlib
 import os
-import threading
 from contextlib import contextmanager
 from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 from tests.environments import publish
+from tests.http_server import FolderHandler, LoopbackServer
 
 PASSWORD = "open:sesame"
 QUOTED_PASSWORD = "open%3Asesame"
 
 
-class _Handler(SimpleHTTPRequestHandler):
+class _Handler(FolderHandler):
     def send_head(self):
         index = self.server
         index.requests.append(self.path)
@@ -40,15 +39,12 @@ class _Handler(SimpleHTTPRequestHandler):
         self.wfile.write(page)
         return None
 
-    def log_message(self, *_):
-        pass
 
-
-class MockIndex(ThreadingHTTPServer):
+class MockIndex(LoopbackServer):
     """Serves the wheels in `folder`. Change `password` to make a client's token expire."""
 
     def __init__(self, folder, password):
-        super().__init__(("127.0.0.1", 0), partial(_Handler, directory=folder))
+        super().__init__(partial(_Handler, directory=folder))
         folder.mkdir()
         self.folder = folder
         self.password = password
@@ -74,11 +70,7 @@ class MockIndex(ThreadingHTTPServer):
 @contextmanager
 def serving_index(folder, password=""):
     with MockIndex(folder, password) as index:
-        threading.Thread(target=index.serve_forever, args=(0.01,)).start()
-        try:
-            yield index
-        finally:
-            index.shutdown()
+        yield index
 
 
 def use_indexes(monkeypatch, default, *extra):

@@ -9,11 +9,10 @@ import hashlib
 import itertools
 import json
 import re
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from tests import strict_providers
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.strict_providers import BASES, Refused, refuse_if
 
 # name: provider, model
@@ -206,12 +205,12 @@ def ollama(_provider, body, reply):
 APIS = {"completions": chat, "responses": responses, "messages": anthropic, "chat": ollama}
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(QuietHandler):
     disable_nagle_algorithm = True
 
     def do_POST(self):
         server = self.server
-        text = self.rfile.read(int(self.headers["Content-Length"])).decode()
+        text = self.read_body().decode()
         _, provider, *_, last = self.path.partition("?")[0].split("/")
         server.last_request = text
         status = 200
@@ -225,21 +224,14 @@ class _Handler(BaseHTTPRequestHandler):
             server.rejections.append(f"{provider}: {refused.error['message']}")
             status = refused.status
             data = json.dumps({"type": "error", "error": refused.error}).encode()
-        self.send_response(status)
-        self.send_header("Content-Type", "text/event-stream")
-        self.send_header("Content-Length", str(len(data)))
-        self.end_headers()
-        self.wfile.write(data)
-
-    def log_message(self, *_):
-        pass
+        self.send_body(status, data, "text/event-stream")
 
 
-class HistoryProviders(ThreadingHTTPServer):
+class HistoryProviders(LoopbackServer):
     """All providers at one port. `rejections` has the reason for each rejected request."""
 
     def __init__(self):
-        super().__init__(("127.0.0.1", 0), _Handler)
+        super().__init__(_Handler)
         self.reset()
 
     def reset(self):
@@ -253,7 +245,7 @@ class HistoryProviders(ThreadingHTTPServer):
         """All of MODELS as lines of runtime.toml. They have prices, so prompts are reserved for."""
         lines = []
         for name, (provider, model) in MODELS.items():
-            url = f"http://127.0.0.1:{self.server_port}{BASES[provider]}"
+            url = f"{self.url}{BASES[provider]}"
             values = {"name": name, "provider": provider, "model": model, "base_url": url}
             values |= {"price_in": "1.00USD", "price_out": "1.00USD"}
             values |= {"dialect": "openai"} if provider == "openai" else {}
@@ -264,8 +256,4 @@ class HistoryProviders(ThreadingHTTPServer):
 @contextmanager
 def serving_history_providers():
     with HistoryProviders() as server:
-        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
+        yield server

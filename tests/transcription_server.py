@@ -4,7 +4,8 @@ import json
 import threading
 from contextlib import contextmanager
 from email import message_from_bytes
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 OGG = b"OggS"
 
@@ -14,10 +15,10 @@ def recording(text):
     return OGG + text.encode()
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(QuietHandler):
     def do_POST(self):
         head = f"Content-Type: {self.headers['content-type']}\r\n\r\n".encode()
-        body = self.rfile.read(int(self.headers["content-length"]))
+        body = self.read_body()
         request = {"path": self.path, "key": self.headers["authorization"]}
         for part in message_from_bytes(head + body).get_payload():
             name = part.get_param("name", header="content-disposition")
@@ -30,37 +31,26 @@ class _Handler(BaseHTTPRequestHandler):
         if self.path != self.server.path:
             status, response = 404, b"File Not Found"
         data = response if isinstance(response, bytes) else json.dumps(response).encode()
-        self.send_response(status)
-        self.send_header("content-length", str(len(data)))
-        self.end_headers()
-        self.wfile.write(data)
-
-    def log_message(self, *_):
-        pass
+        self.send_body(status, data)
 
 
-class TranscriptionServer(ThreadingHTTPServer):
+class TranscriptionServer(LoopbackServer):
     """`requests` holds each request's fields. Set `response` to a status and a body to force it."""
 
     def __init__(self):
-        super().__init__(("127.0.0.1", 0), _Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}/v1"
+        super().__init__(_Handler)
+        self.url += "/v1"
         self.path = "/v1/audio/transcriptions"
         self.requests = []
         self.response = None
         self.may_respond = threading.Event()
         self.may_respond.set()
 
-    def handle_error(self, *_):
-        """Ignore a client that has given up."""
-
 
 @contextmanager
 def transcription_server():
     with TranscriptionServer() as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
             yield server
         finally:
             server.may_respond.set()
-            server.shutdown()

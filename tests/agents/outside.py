@@ -1,12 +1,12 @@
 """The external services that the examples use, on one port: a web page, mail and an MCP server."""
 
 import json
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 DAY = {"type": "object", "properties": {"day": {"type": "string"}}, "required": ["day"]}
 TOOLS = [
@@ -43,48 +43,30 @@ def serving() -> Iterator[Outside]:
     """Serve until the block ends."""
     outside = Outside()
 
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         protocol_version = "HTTP/1.1"
 
         def do_GET(self) -> None:
             is_page = self.path == "/today"
-            self._answer(200 if is_page else 405, outside.page if is_page else "")
+            self.send_body(200 if is_page else 405, outside.page if is_page else "", "text/html")
 
         def do_DELETE(self) -> None:
-            self._answer(405, "")
+            self.send_body(405, "", "text/html")
 
         def do_POST(self) -> None:
-            asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            asked = self.read_json()
             if self.path == "/v1/send":
                 outside.mails.append(asked)
-                self._answer(202, "")
+                self.send_body(202, "", "text/html")
             elif "id" not in asked:  # a notification
-                self._answer(202, "")
+                self.send_body(202, "", "text/html")
             else:
                 result = outside.tool(asked["method"], asked.get("params"))
                 unknown = {"error": {"code": -32601, "message": "unknown method"}}
                 said = {"result": result} if result is not None else unknown
                 text = json.dumps({"jsonrpc": "2.0", "id": asked["id"], **said})
-                self._answer(200, text, "application/json")
+                self.send_body(200, text, "application/json")
 
-        def _answer(self, status: int, text: str, kind: str = "text/html") -> None:
-            self.send_response(status)
-            self.send_header("Content-Type", kind)
-            self.send_header("Content-Length", str(len(text.encode())))
-            self.end_headers()
-            self.wfile.write(text.encode())
-
-        def log_message(self, *_: object) -> None:
-            """Print nothing."""
-
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    server.daemon_threads = True
-    thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
-    thread.start()
-    outside.url = f"http://127.0.0.1:{server.server_port}"
-    try:
+    with LoopbackServer(Handler) as server:
+        outside.url = server.url
         yield outside
-    finally:
-        server.shutdown()
-        server.server_close()
-        thread.join()

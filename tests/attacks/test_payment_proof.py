@@ -1,14 +1,13 @@
 """HTTP 402 payments: who may pay a challenge, and where the proof may be sent."""
 
 import json
-import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import Node, agent
 
@@ -33,54 +32,39 @@ class Shop:
         self.orders: list[dict[str, Any]] = []
         shop = self
 
-        class Handler(BaseHTTPRequestHandler):
+        class Handler(QuietHandler):
             def do_GET(self) -> None:
                 proof = self.headers["X-PAYMENT"]
                 shop.shown.append(proof)
                 if proof == PROOF:
-                    self.answer(200, b"the map, for " + proof.encode())
+                    self.send_body(200, b"the map, for " + proof.encode())
                 else:
-                    self.answer(402, CHALLENGE)
+                    self.send_body(402, CHALLENGE)
 
             def do_POST(self) -> None:
-                data = self.rfile.read(int(self.headers["Content-Length"]))
+                data = self.read_body()
                 shop.orders.append(json.loads(data))
-                self.answer(200, json.dumps({"paid": True, "proof": PROOF}).encode())
+                self.send_body(200, json.dumps({"paid": True, "proof": PROOF}))
 
-            def answer(self, status: int, body: bytes) -> None:
-                self.send_response(status)
-                self.send_header("Content-Length", str(len(body)))
-                self.end_headers()
-                self.wfile.write(body)
-
-            def log_message(self, format: str, *arguments: object) -> None:
-                pass
-
-        self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self.server.daemon_threads = True
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+        self.server = LoopbackServer(Handler)
 
     @property
     def url(self) -> str:
-        return f"http://127.0.0.1:{self.server.server_address[1]}"
-
-    def close(self) -> None:
-        self.server.shutdown()
-        self.server.server_close()
+        return self.server.url
 
 
 @pytest.fixture(scope="module")
 def shop() -> Iterator[Shop]:
     shop = Shop()
-    yield shop
-    shop.close()
+    with shop.server:
+        yield shop
 
 
 @pytest.fixture(scope="module")
 def other() -> Iterator[Shop]:
     other = Shop()
-    yield other
-    other.close()
+    with other.server:
+        yield other
 
 
 def _agent(name: str, caller: Path, *shops: Shop) -> str:

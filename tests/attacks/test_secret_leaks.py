@@ -11,18 +11,17 @@ import os
 import subprocess
 import sys
 import tarfile
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import quote
 
 import pytest
 
 from testnet.processes import NodeProcess
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.secret_search import found_in
 from tests.promises.world import Node, agent
@@ -66,8 +65,8 @@ class SecretSetup:
         return json.dumps(done)
 
 
-def serve(echo: Echo) -> ThreadingHTTPServer:
-    class Handler(BaseHTTPRequestHandler):
+def server_of(echo: Echo) -> LoopbackServer:
+    class Handler(QuietHandler):
         protocol_version = "HTTP/1.1"
 
         def do_GET(self) -> None:
@@ -81,20 +80,15 @@ def serve(echo: Echo) -> ThreadingHTTPServer:
             self.end_headers()
             self.wfile.write(body)
 
-        def log_message(self, format: str, *args: object) -> None:
-            pass
-
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+    server = LoopbackServer(Handler)
     echo.port = server.server_address[1]
-    threading.Thread(target=server.serve_forever, daemon=True).start()
     return server
 
 
 @pytest.fixture(scope="module", params=world.CALLERS, ids=lambda path: path.suffix)
 def setup(request: pytest.FixtureRequest) -> Iterator[SecretSetup]:
     echo = Echo()
-    server = serve(echo)
-    with world.directory() as directory:
+    with server_of(echo), world.directory() as directory:
         place = f"http://127.0.0.1:{echo.port}"
         config = agent("caller", request.param, capabilities=["http_fetch"])
         config += f'[agents.endpoints]\nallowed = ["private {place}"]\n'
@@ -109,8 +103,6 @@ def setup(request: pytest.FixtureRequest) -> Iterator[SecretSetup]:
                 assert done.code == 0, done
                 setup.typed.append(done.out + done.err)
             yield setup
-    server.shutdown()
-    server.server_close()
 
 
 def assert_nowhere(text: str | bytes) -> None:

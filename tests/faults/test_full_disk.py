@@ -8,7 +8,6 @@ import threading
 import time
 from contextlib import closing
 from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -34,6 +33,7 @@ from testnet.processes import NodeProcess, agent, mesh_journal
 from tests import forks
 from tests.faults.disk import Disk, OnDisk, node_on_a_disk
 from tests.forks import ForkedNode
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises.world import typed
 from tests.testnet.pair import conserved, is_linked, reserved_port, wait_until
 
@@ -354,7 +354,7 @@ def test_permissions_can_be_revoked_on_full_disk_with_node_running_or_stopped() 
 def test_on_full_disk_response_waits_for_space_and_stop_holds_task(tmp_path: Path) -> None:
     arrived, answer = queue.Queue(), threading.Event()
 
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_GET(self):
             arrived.put(self.path)
             answer.wait(LIMIT_S)
@@ -363,9 +363,8 @@ def test_on_full_disk_response_waits_for_space_and_stop_holds_task(tmp_path: Pat
             self.end_headers()
             self.wfile.write(b"x" * 60_000)
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{server.server_port}"
+    with LoopbackServer(Handler) as server:
+        url = server.url
         (source := tmp_path / "walker.py").write_text(WALKER.replace("URL", url))
         config = WALKER_TABLE.replace("URL", url).replace("SOURCE", str(source))
         try:
@@ -391,7 +390,6 @@ def test_on_full_disk_response_waits_for_space_and_stop_holds_task(tmp_path: Pat
                 assert arrived.empty()
         finally:
             answer.set()
-            server.shutdown()
 
 
 def test_a_paired_browser_is_removed_on_a_full_disk_whether_the_node_runs_or_not() -> None:

@@ -2,10 +2,8 @@
 
 import json
 import sys
-import threading
 import time
 from collections import Counter
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -18,6 +16,7 @@ from testnet.processes import NodeProcess
 from tests.faults import slow_disk_node
 from tests.faults.slow_disk_node import COPY, FLUSH_S, lose_unflushed
 from tests.forks import ForkedNode
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.testnet.pair import Pair, Site, reserved_port, wait_until
 
 pytestmark = pytest.mark.slow("processes")
@@ -27,19 +26,15 @@ WAIT_S = 120.0
 TABLE = ["database.execute", "CREATE TABLE IF NOT EXISTS tickets (name TEXT)", ""]
 
 
-class Shop(ThreadingHTTPServer):
+class Shop(LoopbackServer):
     """Counts orders, and never responds to the first request for each."""
 
-    daemon_threads = True
-
     def __init__(self):
-        super().__init__(("127.0.0.1", 0), Order)
+        super().__init__(Order)
         self.orders = Counter()
-        self.url = f"http://127.0.0.1:{self.server_address[1]}"
-        threading.Thread(target=self.serve_forever, daemon=True).start()
 
 
-class Order(BaseHTTPRequestHandler):
+class Order(QuietHandler):
     def do_POST(self):
         self.server.orders[self.path] += 1
         if self.server.orders[self.path] == 1:
@@ -102,7 +97,6 @@ def running(tmp_path_factory):
             caps = ["database", "http_fetch", "journal"]
             b.client.call(trust.add, a.did, allow=["a2a:*"], caps=caps)
             yield Mesh(pair, shop)
-        shop.shutdown()
 
 
 @pytest.fixture

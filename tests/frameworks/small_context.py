@@ -6,12 +6,11 @@ conversation twice.
 
 import json
 import re
-import threading
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from tests.coding_job import call_of, shell
+from tests.http_server import LoopbackServer, QuietHandler
 
 IMAGE_TOKENS = 800
 NAME = "claude-scripted"  # so that Anthropic's requests are written as for the real one
@@ -133,13 +132,13 @@ def refusal(kind, request, tokens, context):
     return None
 
 
-class Handler(BaseHTTPRequestHandler):
+class Handler(QuietHandler):
     def do_GET(self):
         found = description(self.server.kind, self.path.partition("?")[0], self.server.job)
-        self.answer(404 if found is None else 200, json.dumps(found))
+        self.send_json(404 if found is None else 200, found)
 
     def do_POST(self):
-        text = self.rfile.read(int(self.headers["content-length"])).decode()
+        text = self.read_body().decode()
         if (write := WRITERS.get(self.path.partition("?")[0])) is None:
             return self.do_GET()
         job, request = self.server.job, json.loads(text)
@@ -148,28 +147,14 @@ class Handler(BaseHTTPRequestHandler):
         job.requests.append((tokens, request))
         job.too_long += [tokens] * (tokens > job.context)
         if why := refusal(self.server.kind, request, tokens, job.context):
-            return self.answer(400, json.dumps({"error": {"message": why}}))
+            return self.send_json(400, {"error": {"message": why}})
         events = write(job.next(request), tokens, f"call_{len(job.requests)}")
-        return self.answer(200, "".join(events), "text/event-stream")
-
-    def answer(self, status, text, kind="application/json"):
-        self.send_response(status)
-        self.send_header("content-type", kind)
-        self.send_header("content-length", str(len(data := text.encode())))
-        self.end_headers()
-        self.wfile.write(data)
-
-    def log_message(self, *_):
-        pass
+        return self.send_body(200, "".join(events), "text/event-stream")
 
 
 @contextmanager
 def serving(kind, job):
     """Serve `job` as a server of `kind` does, and yield its URL."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with LoopbackServer(Handler) as server:
         server.kind, server.job = kind, job
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}"
-        finally:
-            server.shutdown()
+        yield server.url

@@ -5,17 +5,16 @@ They need their own environment: `make test-frameworks`.
 
 import shutil
 import sys
-import threading
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 
 from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.features.inference.scripted_model import Calls, serving_model
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import ROOT, Node
 
@@ -85,17 +84,15 @@ def shop() -> Iterator[tuple[str, dict[str, str]]]:
     """Run a web server that echoes each request's credential."""
     heard = {}
 
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_GET(self) -> None:
             heard[self.path] = self.headers["Authorization"]
             self.send_response(200)
             self.end_headers()
             self.wfile.write(f"2.50EUR for {heard[self.path]}".encode())
 
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever).start()
-        yield f"http://127.0.0.1:{server.server_port}", heard
-        server.shutdown()
+    with LoopbackServer(Handler) as server:
+        yield server.url, heard
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,8 @@ import hashlib
 import json
 import threading
 from contextlib import contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 FILE = bytes(range(256))
 # These belong to one connection, and no program can rely on them behind any proxy.
@@ -14,14 +15,11 @@ _SEEN_S = 5.0  # for the client to confirm the first event
 _SLOW_S = 8.0  # the probe's timeout is 5 s
 
 
-class Handler(BaseHTTPRequestHandler):
+class Handler(QuietHandler):
     protocol_version = "HTTP/1.1"
 
-    def log_message(self, *_):
-        """Keep the test's output clean."""
-
     def respond(self):
-        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        body = self.read_body()
         self.server.requests.append((self.command, self.path, sorted(self.headers.items())))
         with suppress(ConnectionError):  # the client has given up
             self.route(self.path.partition("?")[0].split("/")[1:], body)
@@ -105,13 +103,8 @@ class Handler(BaseHTTPRequestHandler):
 
 @contextmanager
 def serving():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.url = f"http://127.0.0.1:{server.server_port}"
+    with LoopbackServer(Handler) as server:
         server.requests = []
         server.probe = ""
         server.seen = threading.Event()
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
+        yield server

@@ -86,7 +86,6 @@ def _soak(folder: Path, record: Record, seed: int, duration_s: float) -> None:
         start_blocking_portal("trio") as portal,
         running_postgres() as postgres,
     ):
-        threading.Thread(target=witness.serve_forever, daemon=True).start()
         mesh = Mesh(folder, record, portal, postgres)
         with mesh.running(witness.url):
             print("the nodes are set up", flush=True)

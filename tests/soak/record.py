@@ -7,8 +7,9 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 RESPONSE_DELAY_S_MAX = 0.6  # so that most faults hit tasks that are running
 ANALYST = "analyst"  # the agent with a library; the keys of its tasks start with its name
@@ -200,27 +201,18 @@ def deletion_key(order_id: str) -> str:
     return f"delete-{order_id}"
 
 
-class Witness(ThreadingHTTPServer):
+class Witness(LoopbackServer):
     """Receives a POST to /NODE/KEY from each run of a task. No restore can undo that."""
 
-    request_queue_size = 256
-
     def __init__(self, record: Record) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
+        super().__init__(_Handler)
         self.record = record
-        self.url = f"http://127.0.0.1:{self.server_port}"
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(QuietHandler):
     def do_POST(self) -> None:
         _, node, key = self.path.split("/")
         self.server.record.runs[key].append((node, now_ms()))
         time.sleep(random.Random(key).uniform(0, RESPONSE_DELAY_S_MAX))
-        try:
-            self.send_response(204)
-            self.end_headers()
-        except ConnectionError:
-            return  # The node was killed.
-
-    def log_message(self, *_: object) -> None:
-        pass
+        self.send_response(204)
+        self.end_headers()

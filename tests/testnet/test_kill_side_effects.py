@@ -6,7 +6,7 @@ import random
 import threading
 import time
 from collections import Counter
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,6 +16,7 @@ from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as task_operations
 from testnet.processes import NodeProcess
 from tests.forks import ForkedNode
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.testnet.pair import resume_what_waits
 
 pytestmark = pytest.mark.slow("processes")
@@ -29,40 +30,35 @@ SETTLED_S = 60.0
 SEED = "KILL_SEED"
 
 
-class Stub(ThreadingHTTPServer):
+class Stub(LoopbackServer):
     """Counts requests by path."""
 
-    daemon_threads = True
-
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Answer)
+        super().__init__(_Answer)
         self.asked: Counter[str] = Counter()
-        threading.Thread(target=self.serve_forever, daemon=True).start()
 
 
-class _Answer(BaseHTTPRequestHandler):
+class _Answer(QuietHandler):
     server: Stub
 
     def do_POST(self) -> None:
         self.server.asked[self.path] += 1
         time.sleep(ANSWER_S)
-        try:
-            self.send_response(200)
-            self.send_header("Content-Length", "2")
-            self.end_headers()
-            self.wfile.write(b"ok")
-        except OSError:
-            pass  # the client was killed
-
-    def log_message(self, format: str, *arguments: object) -> None:
-        """Suppress logging."""
+        self.send_body(200, b"ok")
 
 
-def test_request_is_sent_at_most_once_however_often_the_node_is_killed(tmp_path: Path) -> None:
+@pytest.fixture
+def stub() -> Iterator[Stub]:
+    with Stub() as stub:
+        yield stub
+
+
+def test_request_is_sent_at_most_once_however_often_the_node_is_killed(
+    tmp_path: Path, stub: Stub
+) -> None:
     seed = int(os.environ.get(SEED) or random.SystemRandom().randrange(2**32))
     print(f"the same schedule again: {SEED}={seed}")
     chance = random.Random(seed)
-    stub = Stub()
     node = ForkedNode.create("a", tmp_path / "a", _config(stub.server_address[1]))
     kills, tasks = 0, {}
     try:
@@ -82,8 +78,6 @@ def test_request_is_sent_at_most_once_however_often_the_node_is_killed(tmp_path:
         assert node.client.call(node_api.fsck)["ok"]
     finally:
         node.stop()
-        stub.shutdown()
-        stub.server_close()
     print(f"{kills} kills, ends: {Counter(ends.values())}")
     assert stub.asked, "nothing was asked at all"
     assert max(stub.asked.values()) == 1
