@@ -1,7 +1,5 @@
 """`agents allow` and `agents deny` for a bucket, on a stopped node, with a mock S3 server."""
 
-import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from unittest.mock import Mock
 
 import pytest
@@ -13,6 +11,7 @@ from akshi_mesh.features.agents.changes.preview import settings_of
 from akshi_mesh.features.deploy.ceiling import DeployCeiling
 from identity.trust import Capability
 from tests.akshi_mesh.config.reading import read
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 
 AGENT = '[[agents]]\nname = "quoter"\nsource = "quoter.py"\ntier = 2\n'
@@ -24,25 +23,20 @@ SECRET = "q3Zt8Lw0Vh5rKx7Nc2Jd9Bf4Ym6Gs1Pa"
 KEY = f"AKIATEST\n{SECRET}\n".encode()
 
 
-class Lists(BaseHTTPRequestHandler):
+class Lists(QuietHandler):
     def do_GET(self):
         status, body = self.server.answer
         self.send_response(status)
         self.end_headers()
         self.wfile.write(body)
 
-    def log_message(self, *arguments):
-        pass
-
 
 @pytest.fixture
 def server():
-    with HTTPServer(("127.0.0.1", 0), Lists) as server:
+    with LoopbackServer(Lists) as server:
         server.answer = (200, b"<ListBucketResult/>")
-        server.options = ("--url", f"http://127.0.0.1:{server.server_port}", "--region", "eu")
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        server.options = ("--url", server.url, "--region", "eu")
         yield server
-        server.shutdown()
 
 
 @pytest.fixture

@@ -2,12 +2,12 @@
 
 import random
 import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.features.agents.http_client_agent import write_client
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 
@@ -76,23 +76,17 @@ def content_of(path):
     return FEED if path == "/feed" else random.Random(0).randbytes(int(path[1:]))
 
 
-class Handler(BaseHTTPRequestHandler):
+class Handler(QuietHandler):
     def do_GET(self):
         if self.path.endswith("/hang"):
             self.server.is_hanging.set()
             self.rfile.read()
         else:
-            self.respond(content_of(self.path))
+            self.send_body(200, content_of(self.path))
 
     def do_POST(self):
-        body = self.rfile.read(int(self.headers["content-length"]))
-        self.respond(b"intact" if body == content_of(self.path) else b"damaged")
-
-    def respond(self, body):
-        self.send_response(200)
-        self.send_header("content-length", len(body))
-        self.end_headers()
-        self.wfile.write(body)
+        body = self.read_body()
+        self.send_body(200, b"intact" if body == content_of(self.path) else b"damaged")
 
     def log_message(self, *_):
         self.server.methods.append(self.command)
@@ -100,12 +94,9 @@ class Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture(scope="module")
 def server():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.url = f"http://127.0.0.1:{server.server_port}"
+    with LoopbackServer(Handler) as server:
         server.methods = []
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
-        server.shutdown()
 
 
 @pytest.fixture(scope="module")

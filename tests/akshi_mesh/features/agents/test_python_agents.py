@@ -4,9 +4,7 @@ import importlib
 import random
 import shutil
 import sys
-import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -21,6 +19,7 @@ from akshi_mesh.features.agents.cid import file_cid
 from tests.akshi_mesh.features.agents import everyday
 from tests.akshi_mesh.features.agents.http_client_agent import write_client
 from tests.akshi_mesh.features.agents.ordinary import THINGS
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import Node
 
@@ -120,28 +119,19 @@ def answer(task):
 """
 
 
-class Echo(BaseHTTPRequestHandler):
+class Echo(QuietHandler):
     """Echoes each request."""
 
     def do_POST(self) -> None:
-        body = self.rfile.read(int(self.headers["Content-Length"]))
+        body = self.read_body()
         told = f"{self.path} {self.headers['X-Asked']} ".encode() + body
-        self.send_response(200)
-        self.send_header("X-Told", "yes")
-        self.send_header("Content-Length", str(len(told)))
-        self.end_headers()
-        self.wfile.write(told)
-
-    def log_message(self, *_: object) -> None:
-        """Suppress the access log."""
+        self.send_body(200, told, headers={"X-Told": "yes"})
 
 
 @pytest.fixture(scope="module")
 def page() -> Iterator[str]:
-    with ThreadingHTTPServer(("127.0.0.1", 0), Echo) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
+    with LoopbackServer(Echo) as server:
+        yield server.url
 
 
 def write_everyday(folder: Path) -> None:

@@ -1,8 +1,6 @@
 """The whole text of a long prompt can be reviewed on its node while its request is pending."""
 
 import json
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from hypothesis import given, settings
@@ -13,6 +11,7 @@ from sandbox.capabilities.inference.ask_model import AskModel
 from sandbox.formats import guest_json
 from sandbox.formats.original import Original
 from sandbox.models.passed_requests import examine
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 
 LONG = "a " * 200_000 + "hidden\x1b[2J middle" + " z" * 200_000
@@ -24,18 +23,11 @@ def answer(task):
 """
 
 
-class Model(BaseHTTPRequestHandler):
+class Model(QuietHandler):
     def do_POST(self):
-        self.rfile.read(int(self.headers["content-length"]))
+        self.read_body()
         choice = {"message": {"role": "assistant", "content": "read"}, "finish_reason": "stop"}
-        body = json.dumps({"choices": [choice]}).encode()
-        self.send_response(200)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
+        self.send_body(200, json.dumps({"choices": [choice]}))
 
 
 def summary_of(call):
@@ -62,17 +54,15 @@ def test_summary_of_a_malformed_request_is_none(rest):
 
 @pytest.fixture(scope="module")
 def node():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Model) as server, world.directory() as directory:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+    with LoopbackServer(Model) as server, world.directory() as directory:
         (directory / "asker.py").write_text(AGENT)
         config = '[[router.routes]]\nname = "m"\nprovider = "openai"\nmodel = "m"\n'
-        config += f'base_url = "http://127.0.0.1:{server.server_port}/v1"\n'
+        config += f'base_url = "{server.url}/v1"\n'
         config += '[[secrets]]\nname = "weather"\nendpoint = "https://weather.example"\n'
         config += world.agent("asker", directory / "asker.py", capabilities=["inference"])
         host = world.node(directory, "host", config + "[agents.approval]\ninference = true\n")
         with world.running(host):
             yield host
-        server.shutdown()
 
 
 @pytest.mark.slow("processes")

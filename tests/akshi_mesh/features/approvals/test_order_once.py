@@ -3,9 +3,7 @@
 # ruff: noqa: F811 - fixtures
 import os
 import signal
-import threading
 from functools import partial
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import trio
@@ -15,6 +13,7 @@ from akshi_mesh.features.task import operations as tasks
 from sandbox.runtimes.native.loopback import task_calls
 from sandbox.runtimes.native.program import COMMAND
 from tests.akshi_mesh.features.approvals.local_world import World, only, yes
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.sandbox.fakes import NOW_MS
 from tests.sandbox.runtimes.loopback.shop_world import COMMAND as BUYER
@@ -62,22 +61,14 @@ http_fetch = {{ when = "always", timeout_s = 3600 }}
 
 @pytest.fixture
 def shop():
-    class Orders(BaseHTTPRequestHandler):
+    class Orders(QuietHandler):
         def do_POST(self):
-            server.orders.append(self.rfile.read(int(self.headers["content-length"])))
-            self.send_response(200)
-            self.send_header("content-length", "6")
-            self.end_headers()
-            self.wfile.write(b"placed")
+            server.orders.append(self.read_body())
+            self.send_body(200, b"placed")
 
-        def log_message(self, *_):
-            pass
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Orders) as server:
+    with LoopbackServer(Orders) as server:
         server.orders = []
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         yield server
-        server.shutdown()
 
 
 @pytest.mark.parametrize(("kind", "tier"), [("command", 2), ("sdk", 2), ("sdk", 1)])

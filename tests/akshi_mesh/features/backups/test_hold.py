@@ -4,9 +4,7 @@ import json
 import select
 import shutil
 import socket
-import threading
 from contextlib import closing
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import httpx
 import pytest
@@ -23,6 +21,7 @@ from tests.akshi_mesh.assistant.channels.fake_telegram import fake_telegram
 from tests.akshi_mesh.assistant.channels.world import start_pairing
 from tests.akshi_mesh.assistant.chat.world import Terminal
 from tests.brokers import needs_broker
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import wait_until
 from tests.stories.mail_helpers import send, task, wait_for
@@ -40,25 +39,17 @@ COMPLETED = "TASK_STATE_COMPLETED"
 def server():
     """A web server, which keeps the path and the `Authorization` header of each request."""
 
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_GET(self):
-            body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            body = self.read_body()
             httpd.seen.append((self.path, self.headers["Authorization"], body.decode()))
-            self.send_response(200)
-            self.send_header("Content-Length", "0")
-            self.end_headers()
+            self.send_body(200, b"")
 
         do_POST = do_GET
 
-        def log_message(self, *_):
-            pass
-
-    with HTTPServer(("127.0.0.1", 0), Handler) as httpd:
+    with LoopbackServer(Handler) as httpd:
         httpd.seen = []
-        httpd.url = f"http://127.0.0.1:{httpd.server_port}"
-        threading.Thread(target=httpd.serve_forever, daemon=True).start()
         yield httpd
-        httpd.shutdown()
 
 
 def restore(run, node, *options):

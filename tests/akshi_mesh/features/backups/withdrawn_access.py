@@ -2,9 +2,7 @@
 
 import json
 import shutil
-import threading
 from contextlib import ExitStack, closing, contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from akshi_mesh.client import connect
 from akshi_mesh.errors import OperatorError
@@ -13,6 +11,7 @@ from akshi_mesh.features.task import operations as tasks
 from sync.storage.database import Database
 from tests.akshi_mesh.features.devices.removal import remove
 from tests.akshi_mesh.features.devices.world import add_device
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.testnet.pair import reserved_port
 
@@ -22,19 +21,12 @@ KINDS = (*VISITORS, "token", "secret", "permission", "rule", "payments")
 CHARGE = {"amount_micros": 1, "currency": "EUR", "rail": "ledger", "payee": "shop"}
 
 
-class Site(BaseHTTPRequestHandler):
+class Site(QuietHandler):
     """Answers `/secret` only to a request that has the secret."""
 
     def do_GET(self):
         is_refused = self.path == "/secret" and SECRET not in str(self.headers)
-        body = b"refused" if is_refused else b"served"
-        self.send_response(200)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
+        self.send_body(200, b"refused" if is_refused else b"served")
 
 
 def _agents(url):
@@ -186,11 +178,9 @@ class WithdrawnAccess:
 @contextmanager
 def withdrawn_access(directory):
     with ExitStack() as stack:
-        site = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Site))
-        threading.Thread(target=site.serve_forever, daemon=True).start()
-        stack.callback(site.shutdown)
+        site = stack.enter_context(LoopbackServer(Site))
         port = stack.enter_context(reserved_port()).getsockname()[1]
-        url = f"http://127.0.0.1:{site.server_port}"
+        url = site.url
         access = WithdrawnAccess(directory, url, f"127.0.0.1:{port}")
         stack.enter_context(world.running(access.registrar, *access.visitors.values()))
         stack.callback(access.owner.process.stop)

@@ -2,14 +2,13 @@
 
 import json
 import sys
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.process.config_change import changing
 from tests.environments import pip_variables, real_wheels
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import wait_until
 
@@ -46,18 +45,14 @@ def answer(task):
 def recording_server():
     posts = []
 
-    class PostRecorder(BaseHTTPRequestHandler):
+    class PostRecorder(QuietHandler):
         def do_POST(self):
             posts.append(int(self.path[1:]))
             self.send_response(204)
             self.end_headers()
 
-    with HTTPServer(("127.0.0.1", 0), PostRecorder) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}", posts
-        finally:
-            server.shutdown()
+    with LoopbackServer(PostRecorder) as server:
+        yield server.url, posts
 
 
 def add_agent(node, name, source, *options, requirements=""):

@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 from contextlib import closing, contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import HTTPServer
 
 import pytest
 
@@ -19,6 +19,7 @@ from sync.storage.database import Database
 from testnet.clock import ShiftedClock
 from tests.brokers import needs_broker
 from tests.forks import running_fleet
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.journal_erasing import new_secret, wait_purged
 from tests.promises.world import wait_until
@@ -181,7 +182,7 @@ def test_task_that_ignores_its_entries_commits_nothing_until_its_code_is_fixed(b
     assert caught_up(base, "lazy") == [1, 3]
 
 
-class Alarms(BaseHTTPRequestHandler):
+class Alarms(QuietHandler):
     def do_POST(self):
         self.send_response(204)
         self.end_headers()
@@ -337,20 +338,16 @@ def answer(task):
 
 class Recorder(Alarms):
     def do_POST(self):
-        self.server.bodies.append(self.rfile.read(int(self.headers["Content-Length"])).decode())
+        self.server.bodies.append(self.read_body().decode())
         super().do_POST()
 
 
 @contextmanager
 def serving(handler):
     """Yield a server's URL, and the list in which it records requests."""
-    with HTTPServer(("127.0.0.1", 0), handler) as server:
+    with LoopbackServer(handler) as server:
         server.bodies = []
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}", server.bodies
-        finally:
-            server.shutdown()
+        yield server.url, server.bodies
 
 
 @contextmanager
@@ -522,7 +519,7 @@ def test_bad_entries_are_set_aside_and_outlive_retention_until_they_are_settled(
     assert "discarded the consumer's progress" in base.must("schedule", "remove", "sorter").err
 
 
-class Statuses(BaseHTTPRequestHandler):
+class Statuses(QuietHandler):
     def do_GET(self):
         self.send_response(int(self.path[1:]))
         self.end_headers()
@@ -539,9 +536,9 @@ def test_entry_is_not_set_aside_after_a_429_or_5xx(base):
         assert [entry.text for entry in aside(base, "getter")] == ["404"]
 
 
-class Model(BaseHTTPRequestHandler):
+class Model(QuietHandler):
     def do_POST(self):
-        self.server.bodies.append(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.bodies.append(self.read_body())
         event = {
             "choices": [{"delta": {"content": "ok"}, "finish_reason": "stop"}],
             "usage": {"prompt_tokens": 1, "completion_tokens": 10},

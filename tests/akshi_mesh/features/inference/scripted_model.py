@@ -1,17 +1,16 @@
 """A scripted language model server that speaks each provider's format."""
 
 import json
-import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import without_preamble
 
 Calls = list[tuple[str, object]]  # tool names and arguments; strings are sent unchanged
 Script = Callable[[str, list[str]], str | Calls]  # the task, the results so far -> the answer
-Metadata = Callable[[BaseHTTPRequestHandler, Any], tuple[int, object] | None]
+Metadata = Callable[[QuietHandler, Any], tuple[int, object] | None]
 
 
 @contextmanager
@@ -21,7 +20,7 @@ def serving_model(script: Script, metadata: Metadata = lambda *_: None) -> Itera
     `metadata` sees each request first, and returns a status and JSON to answer it itself.
     """
 
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_GET(self) -> None:
             self.send_json(*(metadata(self, None) or (404, {})))
 
@@ -31,7 +30,7 @@ def serving_model(script: Script, metadata: Metadata = lambda *_: None) -> Itera
             self.wfile.write(json.dumps(value).encode())
 
         def do_POST(self) -> None:
-            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            body = self.read_json()
             if answer := metadata(self, body):
                 self.send_json(*answer)
                 return
@@ -45,18 +44,8 @@ def serving_model(script: Script, metadata: Metadata = lambda *_: None) -> Itera
             self.end_headers()
             self.wfile.write(b"\n".join(lines) + b"\n")
 
-        def log_message(self, *_: object) -> None:
-            """Suppress the access log."""
-
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
-    thread.start()
-    try:
-        yield f"http://127.0.0.1:{server.server_port}"
-    finally:
-        server.shutdown()
-        server.server_close()
-        thread.join()
+    with LoopbackServer(Handler) as server:
+        yield server.url
 
 
 def _plain(messages: list[Any]) -> tuple[str, list[str]]:

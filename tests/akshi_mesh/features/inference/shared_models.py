@@ -3,11 +3,11 @@
 import json
 import threading
 from contextlib import ExitStack, contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
 from akshi_mesh.features.spend import operations as spend
 from testnet.proxies import running_proxies
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.patient import PATIENT
 from tests.promises import world
 
@@ -28,11 +28,11 @@ PRICES = 'price_in = "0.00USD"\nprice_out = "100.00USD"\nmax_tokens = 200\n'
 COST = "0.01USD"
 
 
-class Provider(BaseHTTPRequestHandler):
+class Provider(QuietHandler):
     """Streams the first words of its answer, and the rest once `may_finish` is set."""
 
     def do_POST(self):
-        self.server.bodies.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+        self.server.bodies.append(self.read_json())
         self.send_response(200)
         self.end_headers()
         if self.path.endswith("embeddings"):
@@ -46,9 +46,6 @@ class Provider(BaseHTTPRequestHandler):
 
     def send_event(self, **event):
         self.wfile.write(f"data: {json.dumps(event)}\n\n".encode())
-
-    def log_message(self, *_):
-        pass
 
 
 def route(name, settings, model="m"):
@@ -75,11 +72,9 @@ def configs(provider_port, asker):
 @contextmanager
 def linked_nodes():
     with ExitStack() as stack:
-        provider = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Provider))
+        provider = stack.enter_context(LoopbackServer(Provider))
         provider.bodies = []
         provider.may_finish = threading.Event()
-        threading.Thread(target=provider.serve_forever, args=(0.02,)).start()
-        stack.callback(provider.shutdown)
         directory = stack.enter_context(world.directory())
         (directory / "asker.py").write_text(ASKER)
         server_config, laptop_config = configs(provider.server_port, directory / "asker.py")

@@ -1,14 +1,15 @@
 """A mock remote MCP server that requires a token."""
 
 import json
-from http.server import BaseHTTPRequestHandler
+
+from tests.http_server import QuietHandler
 
 TOKEN = "ghp_a8Kd93jfLq0zXw81nVb5"
 
 
-class Remote(BaseHTTPRequestHandler):
+class Remote(QuietHandler):
     def do_POST(self):
-        asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        asked = self.read_json()
         tool = {"name": "look", "inputSchema": {}, "annotations": {"readOnlyHint": True}}
         results = {
             "initialize": {"protocolVersion": "2025-06-18", "capabilities": {"tools": {}}},
@@ -22,6 +23,3 @@ class Remote(BaseHTTPRequestHandler):
         self.end_headers()
         if is_known and "id" in asked:
             self.wfile.write(json.dumps({"jsonrpc": "2.0", "id": asked["id"], **answer}).encode())
-
-    def log_message(self, *_):
-        """Suppress the access log."""

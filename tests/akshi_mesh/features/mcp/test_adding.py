@@ -6,9 +6,7 @@ import os
 import shutil
 import sys
 import tarfile
-import threading
 import tomllib
-from http.server import HTTPServer
 from pathlib import Path
 from unittest.mock import Mock, patch
 
@@ -24,6 +22,7 @@ from akshi_mesh.program.main import main
 from sandbox.runtimes.native.program import probe
 from tests.akshi_mesh.features.mcp.remote_server import TOKEN, Remote
 from tests.akshi_mesh.features.mcp.world import SERVER
+from tests.http_server import LoopbackServer
 from tests.nodejs import needs_nodejs
 from tests.promises import world
 
@@ -224,16 +223,12 @@ def test_yes_picks_own_world_only_if_all_reading_tools_are_closed_world(hints, w
 
 
 def test_remote_server_uses_stored_token_or_hints_login(node):
-    with HTTPServer(("127.0.0.1", 0), Remote) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
-        try:
-            words = ("far", f"http://127.0.0.1:{server.server_port}/mcp", "--replace", "--yes")
-            assert "mcp login clerk/far" in add(node, *words).err
-            words = (*words, "--json", "--header", "Authorization")
-            assert add(node, *words, stdin=TOKEN[::-1].encode()).code == 5
-            (added,) = add(node, *words, stdin=TOKEN.encode()).objects
-        finally:
-            server.shutdown()
+    with LoopbackServer(Remote) as server:
+        words = ("far", f"{server.url}/mcp", "--replace", "--yes")
+        assert "mcp login clerk/far" in add(node, *words).err
+        words = (*words, "--json", "--header", "Authorization")
+        assert add(node, *words, stdin=TOKEN[::-1].encode()).code == 5
+        (added,) = add(node, *words, stdin=TOKEN.encode()).objects
     assert [(tool["tool"], tool["reads"]) for tool in added["tools"]] == [("look", True)]
     assert "mcp.clerk.far.Authorization" in node.must("secrets", "list").out
     node.must("mcp", "remove", "clerk/far")

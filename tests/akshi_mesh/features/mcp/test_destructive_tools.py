@@ -1,13 +1,12 @@
 """On a real node, a hand-written server's destructive tool waits for approval."""
 
 import json
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.features.task import operations as tasks
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -33,9 +32,9 @@ FIND = {"name": "find_contact", "inputSchema": {"type": "object"}}
 DELETE = FIND | {"name": "delete_contact", "annotations": {"destructiveHint": True}}
 
 
-class Contacts(BaseHTTPRequestHandler):
+class Contacts(QuietHandler):
     def do_POST(self):
-        asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        asked = self.read_json()
         if asked["method"] == "tools/call":
             self.server.called.append(asked["params"]["name"])
         result = {
@@ -50,22 +49,15 @@ class Contacts(BaseHTTPRequestHandler):
         if "id" in asked:
             self.wfile.write(json.dumps({"jsonrpc": "2.0", "id": asked["id"], **answer}).encode())
 
-    def log_message(self, *_):
-        """Suppress the access log."""
-
 
 @contextmanager
 def clerk_with(*tools, risk=""):
-    with world.directory() as directory, ThreadingHTTPServer(("127.0.0.1", 0), Contacts) as server:
+    with world.directory() as directory, LoopbackServer(Contacts) as server:
         server.tools = list(tools)
         server.called = []
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         node = world.node(directory, "desk", CONFIG.format(port=server.server_port, risk=risk))
         (node.home / "clerk.py").write_text(CALLER)
-        try:
-            yield node, server
-        finally:
-            server.shutdown()
+        yield node, server
 
 
 def ask_to_delete(node, server):

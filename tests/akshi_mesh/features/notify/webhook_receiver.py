@@ -1,11 +1,11 @@
 """An HTTP server that receives notifications."""
 
 import queue
-import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 
 class Receiver:
@@ -15,27 +15,22 @@ class Receiver:
         self.got: queue.Queue[tuple[dict[str, str], bytes]] = queue.Queue()
         receiver = self
 
-        class Handler(BaseHTTPRequestHandler):
+        class Handler(QuietHandler):
             def do_POST(self) -> None:
-                body = self.rfile.read(int(self.headers["Content-Length"]))
+                body = self.read_body()
                 receiver.got.put((dict(self.headers), body))
                 self.send_response(204)
                 self.end_headers()
 
-            def log_message(self, format: str, *arguments: object) -> None:
-                pass
-
-        self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        threading.Thread(target=self.server.serve_forever, daemon=True).start()
+        self.server = LoopbackServer(Handler)
 
     @property
     def url(self) -> str:
-        return f"http://127.0.0.1:{self.server.server_port}/topic"
+        return f"{self.server.url}/topic"
 
 
 @pytest.fixture
 def receiver() -> Iterator[Receiver]:
     receiver = Receiver()
-    yield receiver
-    receiver.server.shutdown()
-    receiver.server.server_close()
+    with receiver.server:
+        yield receiver

@@ -3,8 +3,6 @@
 import base64
 import subprocess
 import sys
-import threading
-from http.server import ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
@@ -15,6 +13,7 @@ from tests.akshi_mesh.features.mcp.remote_server import TOKEN, Remote
 from tests.akshi_mesh.features.mcp.signed_in import consent
 from tests.akshi_mesh.http.tunnels import proxy_to
 from tests.forks import Fork
+from tests.http_server import LoopbackServer
 from tests.promises import world
 from tests.strict_providers import TEXT, serving_providers
 
@@ -76,12 +75,8 @@ async def test_stopped_node_adds_mcp_server_through_proxy():
         added = node.type(*words, stdin=f"Bearer {TOKEN}".encode())
         assert "clerk/far was added with 1 tool" in added.out, added
 
-    with ThreadingHTTPServer(("127.0.0.1", 0), Remote) as server:
-        threading.Thread(target=server.serve_forever, args=(0.02,)).start()
-        try:
-            await behind_a_proxy(server.server_port, use)
-        finally:
-            server.shutdown()
+    with LoopbackServer(Remote) as server:
+        await behind_a_proxy(server.server_port, use)
 
 
 async def test_running_node_signs_in_and_calls_tool_through_proxy(monkeypatch):

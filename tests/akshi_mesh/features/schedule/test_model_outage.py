@@ -1,11 +1,9 @@
 """On a real node whose model refuses connections, reminders arrive and scheduled runs wait."""
 
-import threading
-from http.server import ThreadingHTTPServer
-
 import pytest
 
 from akshi_mesh.features.task import operations as tasks
+from tests.http_server import LoopbackServer
 from tests.obedient_model import ROUTE, obedient_model
 from tests.promises import world
 from tests.testnet.pair import reserved_port
@@ -29,12 +27,11 @@ def test_run_waits_for_its_model_and_is_told_its_schedules_zone():
             logs = ("agents", "logs", "assistant")
             world.wait_until(lambda: "waits for its model" in node.must(*logs).out, "the wait")
             assert unread() == ["Reminder: Get up"]
-            with ThreadingHTTPServer(("127.0.0.1", port), model.RequestHandlerClass) as server:
-                server.requests = []
-                server.tools_refusal = ""
-                server.reply_to = lambda _prompt: {"content": "Start early."}
-                threading.Thread(target=server.serve_forever, daemon=True).start()
+            server = LoopbackServer(model.RequestHandlerClass, port)
+            server.requests = []
+            server.tools_refusal = ""
+            server.reply_to = lambda _prompt: {"content": "Start early."}
+            with server:
                 world.wait_until(lambda: len(unread()) == 2, "the result")
-                server.shutdown()
             assert unread()[1] == "Start early."
     assert ", Asia/Tokyo]" in server.requests[0]["messages"][-1]["content"]
