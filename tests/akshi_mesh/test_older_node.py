@@ -5,7 +5,6 @@ old nodes.
 import json
 import threading
 from contextlib import closing
-from http.server import BaseHTTPRequestHandler
 from importlib import metadata
 from socketserver import UnixStreamServer
 
@@ -18,20 +17,15 @@ from akshi_mesh.features.client import operations as clients
 from akshi_mesh.features.node import operations as nodes
 from akshi_mesh.features.workspace import operations as workspaces
 from akshi_mesh.program.main import main
+from tests.http_server import QuietHandler
 
 
-class _Node(BaseHTTPRequestHandler):
+class _Node(QuietHandler):
     def do_POST(self):
-        self.server.bodies.append(json.loads(self.rfile.read(int(self.headers["content-length"]))))
+        self.server.bodies.append(self.read_json())
         status, answer = self.server.answer
         data = json.dumps(answer if status == 200 else {"error": answer, "hint": ""}).encode()
-        self.send_response(status)
-        self.send_header("content-length", str(len(data)))
-        self.end_headers()
-        self.wfile.write(data)
-
-    def log_message(self, *_):
-        pass
+        self.send_body(status, data)
 
 
 @pytest.fixture

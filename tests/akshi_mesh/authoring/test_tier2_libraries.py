@@ -12,7 +12,6 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from unittest import mock
 
 import pytest
@@ -25,6 +24,7 @@ from akshi_mesh.authoring.package_index import IndexUnreachable, NoWheel
 from akshi_mesh.errors import CommandFailed, UsageError
 from sandbox.runtimes.native.loopback.certificates import Authority
 from tests.environments import agent_needing, publish, use_wheels
+from tests.http_server import FolderHandler, LoopbackServer
 
 pytestmark = pytest.mark.slow("extended")
 
@@ -251,7 +251,7 @@ def test_failed_flush_leaves_no_environment(folder, monkeypatch):
     assert not list(folder.parent.iterdir())
 
 
-class PrivateIndex(SimpleHTTPRequestHandler):
+class PrivateIndex(FolderHandler):
     """Serves the same list of wheels, without hashes, for every library."""
 
     def do_GET(self):
@@ -272,7 +272,7 @@ class PrivateIndex(SimpleHTTPRequestHandler):
 
 @pytest.fixture
 def index(wheels, tmp_path, monkeypatch):
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(PrivateIndex, directory=wheels)) as server:
+    with LoopbackServer(partial(PrivateIndex, directory=wheels)) as server:
         server.failure = None
         server.asked = threading.Event()
         server.may_answer = threading.Event()
@@ -283,10 +283,8 @@ def index(wheels, tmp_path, monkeypatch):
         for name in [name for name in os.environ if name.startswith("PIP_")]:
             monkeypatch.delenv(name)
         monkeypatch.setenv("PIP_CONFIG_FILE", str(tmp_path / "pip.conf"))
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         yield server
         server.may_answer.set()
-        server.shutdown()
 
 
 @pytest.mark.job("stories")
@@ -319,8 +317,7 @@ def test_failing_index_is_not_a_missing_wheel(index, wheels, tmp_path, folder, s
 def test_pips_certificate_is_used(index, wheels, tmp_path, folder, monkeypatch):
     authority = Authority("index")
     (tmp_path / "ca.pem").write_text(authority.pem)
-    context = authority.context("127.0.0.1")
-    index.socket = context.wrap_socket(index.socket, server_side=True)
+    index.tls = authority.context("127.0.0.1")
     monkeypatch.setenv("PIP_INDEX_URL", f"https://me:{PASSWORD}@127.0.0.1:{index.server_port}/")
     lock = lock_of(publish(wheels, "plain"))
     agent = agent_needing(tmp_path, "plain")

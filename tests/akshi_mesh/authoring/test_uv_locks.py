@@ -290,7 +290,7 @@ def self_signed(path, *, is_ca):
 def test_self_signed_certificate_gets_a_hint_that_works(agent, index, tmp_path, monkeypatch):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*self_signed(tmp_path / "index.pem", is_ca=True))
-    index.socket = context.wrap_socket(index.socket, server_side=True)
+    index.tls = context
     use_indexes(monkeypatch, index.url.replace("http", "https"))
     monkeypatch.setenv("PIP_CERT", str(tmp_path / "index.pem"))
     write(agent.parent, {"requirements.txt": "plain"})

@@ -4,12 +4,10 @@ import base64
 import hashlib
 import json
 import random
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from unittest.mock import patch
 
@@ -18,6 +16,7 @@ import pytest
 
 from tests.akshi_mesh.gateways.served_models import route
 from tests.attacks.jail_helpers import SYSTEM_PYTHON
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 
@@ -76,11 +75,11 @@ except urllib.error.HTTPError as error:
 """
 
 
-class Provider(BaseHTTPRequestHandler):
+class Provider(QuietHandler):
     """Responds with the hashes of the images that it receives, or fails as the prompt says."""
 
     def do_POST(self) -> None:
-        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        body = self.read_json()
         said = body["input"][0] if "input" in body else body["messages"][-1]["content"]
         if said == "shoot":
             function = {"name": "camera_shoot", "arguments": "{}"}
@@ -102,20 +101,11 @@ class Provider(BaseHTTPRequestHandler):
         event = {"choices": [{"delta": delta, "finish_reason": "stop"}]}
         self.wfile.write(f"data: {json.dumps(event)}\n\ndata: [DONE]\n\n".encode())
 
-    def log_message(self, *_: object) -> None:
-        """Suppress the access log."""
-
 
 @contextmanager
 def serving() -> Iterator[str]:
-    with ThreadingHTTPServer(("127.0.0.1", 0), Provider) as server:
-        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
-        thread.start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}/v1"
-        finally:
-            server.shutdown()
-            thread.join()
+    with LoopbackServer(Provider) as server:
+        yield f"{server.url}/v1"
 
 
 @dataclass(frozen=True)

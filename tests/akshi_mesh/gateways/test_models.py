@@ -8,7 +8,6 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from unittest.mock import patch
 
@@ -18,6 +17,7 @@ from openai import OpenAI
 from pydantic import BaseModel
 
 from tests.akshi_mesh.gateways.served_models import Provider, Served, route
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import wait_until
 
@@ -37,9 +37,9 @@ def vectors(texts: list[str]) -> Any:
 
 @contextmanager
 def serving(provider: Provider) -> Iterator[None]:
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_POST(self) -> None:
-            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            body = self.read_json()
             provider.asked.append(body)
             if self.path.endswith("/embeddings"):
                 self.send_response(200)
@@ -56,19 +56,9 @@ def serving(provider: Provider) -> Iterator[None]:
                 self.wfile.write(b"data: " + json.dumps(event).encode() + b"\n\n")
             self.wfile.write(b"data: [DONE]\n\n")
 
-        def log_message(self, *_: object) -> None:
-            """Suppress the access log."""
-
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    provider.url = f"http://127.0.0.1:{server.server_port}/v1"
-    thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
-    thread.start()
-    try:
+    with LoopbackServer(Handler) as server:
+        provider.url = f"{server.url}/v1"
         yield
-    finally:
-        server.shutdown()
-        server.server_close()
-        thread.join()
 
 
 @pytest.fixture(scope="module")

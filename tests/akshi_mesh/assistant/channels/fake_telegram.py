@@ -15,12 +15,13 @@ import json
 import re
 import sys
 import threading
-from contextlib import contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from contextlib import contextmanager
 from urllib.parse import parse_qsl, unquote
 
 import telegram
 from telegram.constants import FileSizeLimit, InlineKeyboardButtonLimit, MessageLimit
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 TOKEN = "7301946258:AAHx3Zq9vKp2LmW8sT4nYb6RcJ1dUe5GfQo"
 BOT = telegram.User(7301946258, "Akshi", is_bot=True, username="akshi_test_bot")
@@ -72,19 +73,19 @@ def arguments_of(media_type, body):
     return {name: json.loads(v) if name in _JSON_FIELDS else v for name, v in fields.items()}
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(QuietHandler):
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
 
     def do_GET(self):
         path = unquote(self.path).removeprefix(f"/file/bot{self.server.token}/documents/")
         if self.server.serves_files and path in self.server.files:
-            self._respond(200, self.server.files[path])
+            self.send_body(200, self.server.files[path])
         else:
-            self._respond(404, b'{"ok":false,"error_code":404,"description":"Not Found"}')
+            self.send_body(404, b'{"ok":false,"error_code":404,"description":"Not Found"}')
 
     def do_POST(self):
-        body = self.rfile.read(int(self.headers["content-length"]))
+        body = self.read_body()
         token, _, method = self.path.removeprefix("/bot").partition("/")
         try:
             if token != self.server.token:
@@ -95,20 +96,10 @@ class _Handler(BaseHTTPRequestHandler):
             status, description, *retry = error.args
             response = {"error_code": status, "description": description}
             response |= {"parameters": {"retry_after": retry[0]}} if retry else {}
-        self._respond(status, json.dumps({"ok": status == 200, **response}).encode())
-
-    def _respond(self, status, body):
-        with suppress(OSError):  # the node was killed
-            self.send_response(status)
-            self.send_header("content-length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
+        self.send_body(status, json.dumps({"ok": status == 200, **response}))
 
 
-class FakeTelegram(ThreadingHTTPServer):
+class FakeTelegram(LoopbackServer):
     """The server. `failures` maps a method to the error that it returns until that is removed.
 
     A self-hosted server has `serves_files` only behind a web server. With --local, it returns
@@ -116,8 +107,7 @@ class FakeTelegram(ThreadingHTTPServer):
     """
 
     def __init__(self, port=0):
-        super().__init__(("127.0.0.1", port), _Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
+        super().__init__(_Handler, port)
         self.token = TOKEN
         self.changed = threading.Condition()
         self.updates = []  # not confirmed yet
@@ -272,11 +262,7 @@ def new_message(server, user, chat, *, age_s=0, **content):
 @contextmanager
 def fake_telegram(port=0):
     with FakeTelegram(port) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
+        yield server
 
 
 class TelegramPhone:

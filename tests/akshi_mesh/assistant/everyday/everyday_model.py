@@ -2,9 +2,9 @@
 
 import json
 import re
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 # The tool call for the request that contains these words.
 CALLS = {
@@ -31,9 +31,9 @@ def _reply_to(messages):
     return {"content": "Peanuts." if "peanuts" in json.dumps(messages) else "Canberra."}
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(QuietHandler):
     def do_POST(self):
-        prompt = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        prompt = self.read_json()
         self.server.prompts.append(prompt)
         self.server.keys.add(self.headers["authorization"])
         message = {"role": "assistant", **self.server.reply_to(prompt["messages"])}
@@ -48,14 +48,10 @@ class _Handler(BaseHTTPRequestHandler):
 @contextmanager
 def everyday_model():
     """Yield a server with the `prompts` and `keys` that it received. `reply_to` can be replaced."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), _Handler) as server:
-        server.url = f"http://127.0.0.1:{server.server_port}/v1"
+    with LoopbackServer(_Handler) as server:
+        server.url += "/v1"
         server.prompts = []
         server.keys = set()
         server.prompt_tokens = 1_000
         server.reply_to = _reply_to
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
+        yield server

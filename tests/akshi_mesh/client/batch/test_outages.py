@@ -2,10 +2,8 @@
 
 import json
 import shlex
-import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -13,6 +11,7 @@ import pytest
 
 from akshi_mesh.client import connect
 from sync.tasks.messages import INTERRUPTED_CALL
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -28,7 +27,7 @@ def answer(task):
 """
 
 
-class Shop(BaseHTTPRequestHandler):
+class Shop(QuietHandler):
     """Mishandles the first request for each path."""
 
     def do_POST(self):
@@ -48,10 +47,9 @@ class Shop(BaseHTTPRequestHandler):
 
 @pytest.fixture(scope="module")
 def mesh():
-    with world.directory() as directory, ThreadingHTTPServer(("127.0.0.1", 0), Shop) as shop:
+    with world.directory() as directory, LoopbackServer(Shop) as shop:
         shop.seen = Counter()
-        threading.Thread(target=shop.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{shop.server_port}"
+        url = shop.url
         (source := directory / "clerk.py").write_text(AGENT.replace("URL", url))
         grants = {
             "capabilities": ["http_fetch", "a2a"],
@@ -65,7 +63,6 @@ def mesh():
             desk.trust(worker, address=False)
             worker.trust(desk, "a2a:clerk", "a2a:helper", caps=("http_fetch", "a2a"))
             yield SimpleNamespace(desk=desk, worker=worker, seen=shop.seen)
-        shop.shutdown()
 
 
 @pytest.fixture(autouse=True)

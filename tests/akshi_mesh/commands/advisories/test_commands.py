@@ -4,12 +4,9 @@ import base64
 import json
 import shutil
 import socket
-import socketserver
 import subprocess
 import sys
-import threading
 from datetime import timedelta
-from http.server import BaseHTTPRequestHandler
 
 import pytest
 import structlog
@@ -22,6 +19,7 @@ from akshi_mesh.program.main import main
 from sandbox.advisories import status
 from sandbox.advisories.engine import buildable_engine
 from sandbox.runtimes.scan import scan
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.sandbox.advisories.records import record
 
 pytestmark = pytest.mark.slow("processes")
@@ -29,18 +27,15 @@ pytestmark = pytest.mark.slow("processes")
 FIXED = record("TEST-0002", events=[{"introduced": "0"}, {"fixed": "1.0.0"}])
 
 
-class Osv(BaseHTTPRequestHandler):
+class Osv(QuietHandler):
     """A mock OSV server that returns `pages`. As a proxy, it also serves the tunneled request."""
 
     def do_POST(self):
-        query = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        query = self.read_json()
         self.server.queries.append(query)
         code, page = self.server.pages[int(query.get("page_token", 0))]
         body = page if isinstance(page, bytes) else json.dumps(page).encode()
-        self.send_response(code)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
+        self.send_body(code, body)
         self.close_connection = True
 
     def do_CONNECT(self):
@@ -48,9 +43,6 @@ class Osv(BaseHTTPRequestHandler):
         self.send_response(200)
         self.end_headers()
         self.close_connection = False
-
-    def log_message(self, *_):
-        pass
 
 
 @pytest.fixture(autouse=True)
@@ -73,18 +65,14 @@ def patched_engine(monkeypatch):
 
 @pytest.fixture
 def osv():
-    with socketserver.TCPServer(("127.0.0.1", 0), Osv) as server:
+    with LoopbackServer(Osv) as server:
         server.queries, server.tunnels = [], []
-        server.origin = f"http://127.0.0.1:{server.server_address[1]}"
+        server.origin = server.url
         server.url = f"{server.origin}/v1/query"
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
         logging = structlog.get_config()
         yield server
         structlog.configure(**logging)
         use_proxy(None)
-        server.shutdown()
-        thread.join()
 
 
 @pytest.fixture

@@ -1,9 +1,7 @@
 """An agent is packed on one node, and added, updated, rolled back and removed on another."""
 
-import threading
 import tomllib
 from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -25,6 +23,7 @@ from akshi_mesh.process.config_change import changing
 from akshi_mesh.program.main import main
 from identity.keys import SigningKey
 from tests.akshi_mesh.features.agents.terminal import terminal
+from tests.http_server import FolderHandler, LoopbackServer
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("extended")
@@ -179,16 +178,12 @@ def test_add_downloads_package_from_url_and_rejects_oversized_file(nodes, tmp_pa
     ann.must("agents", "pack", "echo", "--out", str(tmp_path / "new/index.html"))
     with (tmp_path / "large.akshi").open("wb") as file:
         file.truncate(PACKAGE_BYTES_MAX + 1)
-    handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
-    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{server.server_port}"
-        try:
-            assert "status 404" in bob.type("agents", "add", f"{url}/none").err
-            assert "over" in bob.type("agents", "add", f"{url}/large.akshi").err
-            bob.must("agents", "add", f"{url}/new", "--signer", did(ann), "--name", "far")
-        finally:
-            server.shutdown()
+    handler = partial(FolderHandler, directory=tmp_path)
+    with LoopbackServer(handler) as server:
+        url = server.url
+        assert "status 404" in bob.type("agents", "add", f"{url}/none").err
+        assert "over" in bob.type("agents", "add", f"{url}/large.akshi").err
+        bob.must("agents", "add", f"{url}/new", "--signer", did(ann), "--name", "far")
     assert "larger than" in bob.type("agents", "add", str(tmp_path / "large.akshi")).err
     assert "hello" in bob.ask("self/far", "hello")["text"]
 

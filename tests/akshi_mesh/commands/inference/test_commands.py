@@ -2,10 +2,8 @@
 
 import json
 import socket
-import threading
 import tomllib
 from datetime import UTC, datetime
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
@@ -14,6 +12,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.inference.prices import listed_prices
 from tests import strict_providers as strict
 from tests.akshi_mesh.features.inference.cli import KEY, add, answers_for_official_clients
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("extended")
@@ -235,20 +234,16 @@ def test_failed_replace_keeps_route_and_key(node, providers, monkeypatch, failin
 def test_models_add_waits_for_loading_local_model(node):
     loading = [(503, {"error": {"message": "Loading model", "code": 503}})]
 
-    class Server(BaseHTTPRequestHandler):
+    class Server(QuietHandler):
         def do_GET(self):
             status, body = loading.pop() if loading else (200, {"data": [{"id": "small.gguf"}]})
             self.send_response(status)
             self.end_headers()
             self.wfile.write(json.dumps(body).encode())
 
-    with HTTPServer(("127.0.0.1", 0), Server) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
-        try:
-            url = f"http://127.0.0.1:{server.server_port}"
-            node.must("models", "add", "llama.cpp", "--url", url, "--no-test")
-        finally:
-            server.shutdown()
+    with LoopbackServer(Server) as server:
+        url = server.url
+        node.must("models", "add", "llama.cpp", "--url", url, "--no-test")
     assert routes_of(node)[0]["model"] == "small.gguf"
 
 

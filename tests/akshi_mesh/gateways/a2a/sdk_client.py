@@ -5,9 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from email.message import Message
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from queue import Queue
-from threading import Thread
 from typing import Any
 
 import httpx
@@ -15,6 +13,7 @@ from a2a.client import A2ACardResolver, Client, ClientConfig, ClientFactory
 from a2a.helpers.proto_helpers import new_text_message
 from a2a.types import a2a_pb2 as a2a
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises.world import Node
 
 BINDINGS = ("JSONRPC", "HTTP+JSON")
@@ -41,24 +40,17 @@ def receiving() -> Iterator[tuple[int, Queue[tuple[Message, dict[str, Any]]]]]:
     told: Queue[tuple[Message, dict[str, Any]]] = Queue()
     failures = iter([503])
 
-    class Receiver(BaseHTTPRequestHandler):
+    class Receiver(QuietHandler):
         def do_POST(self) -> None:
-            body = self.rfile.read(int(self.headers["content-length"]))
+            body = self.read_body()
             status = next(failures, 204)
             if status == 204:
                 told.put((self.headers, json.loads(body)))
             self.send_response(status)
             self.end_headers()
 
-        def log_message(self, *_: object) -> None:
-            pass
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Receiver) as server:
-        thread = Thread(target=server.serve_forever)
-        thread.start()
+    with LoopbackServer(Receiver) as server:
         yield server.server_port, told
-        server.shutdown()
-        thread.join()
 
 
 def message(text: str) -> a2a.SendMessageRequest:

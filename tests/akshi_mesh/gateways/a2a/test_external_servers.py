@@ -1,6 +1,5 @@
 """Mesh agents call external A2A servers, and send each task at most once."""
 
-import json
 import os
 import signal
 import subprocess
@@ -8,8 +7,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Event, Thread
+from threading import Event
 from typing import Any
 
 import pytest
@@ -20,6 +18,7 @@ from sandbox.agent_spec import A2A_SERVER, AgentSpec
 from sandbox.errors import MalformedInput
 from tests.akshi_mesh.gateways import stock
 from tests.akshi_mesh.gateways.a2a.external_server import python_server, server_agent
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import Node
 
@@ -74,47 +73,26 @@ class UnresponsiveServer:
 def unresponsive_server() -> Iterator[UnresponsiveServer]:
     server = UnresponsiveServer()
 
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_GET(self) -> None:
             interface = {
                 "url": server.interface,
                 "protocolBinding": "JSONRPC",
                 "protocolVersion": "1.0",
             }
-            self.reply({"supportedInterfaces": [interface]})
+            self.send_json(200, {"supportedInterfaces": [interface]})
 
         def do_POST(self) -> None:
-            request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+            request = self.read_json()
             result = server.answer(request["method"])
-            self.reply({"jsonrpc": "2.0", "id": request["id"], "result": result})
+            self.send_json(200, {"jsonrpc": "2.0", "id": request["id"], "result": result})
 
-        def reply(self, value: Json) -> None:
-            body = json.dumps(value).encode()
-            self.send_response(200)
-            self.send_header("content-type", "application/json")
-            self.send_header("content-length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
-
-        def log_message(self, *_: object) -> None:
-            pass
-
-    class Server(ThreadingHTTPServer):
-        daemon_threads = True
-
-        def handle_error(self, *_: object) -> None:
-            """Ignore errors from a node that was killed during the response."""
-
-    with Server(("127.0.0.1", 0), Handler) as listening:
-        server.url = f"http://127.0.0.1:{listening.server_port}"
-        thread = Thread(target=listening.serve_forever)
-        thread.start()
+    with LoopbackServer(Handler) as listening:
+        server.url = listening.url
         try:
             yield server
         finally:
             server.over.set()
-            listening.shutdown()
-            thread.join()
 
 
 @pytest.fixture(scope="module")

@@ -1,12 +1,9 @@
 """One trace follows a task from an A2A or MCP client across two nodes, and back."""
 
 import asyncio
-import json
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Thread
 from typing import Any
 
 import httpx
@@ -15,6 +12,7 @@ from a2a.client import A2ACardResolver, ClientConfig, ClientFactory
 from a2a.helpers.proto_helpers import new_text_message
 from a2a.types import a2a_pb2 as a2a
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("processes")
@@ -45,9 +43,9 @@ def collecting() -> Iterator[tuple[int, Spans]]:
     """Run a collector that stores each span, with its sending node as `node`."""
     spans: Spans = []
 
-    class Collector(BaseHTTPRequestHandler):
+    class Collector(QuietHandler):
         def do_POST(self) -> None:
-            body = json.loads(self.rfile.read(int(self.headers["content-length"])))
+            body = self.read_json()
             assert (self.path, self.headers["content-type"]) == ("/v1/traces", "application/json")
             for sent in body["resourceSpans"]:
                 about = {
@@ -59,17 +57,8 @@ def collecting() -> Iterator[tuple[int, Spans]]:
             self.send_response(200)
             self.end_headers()
 
-        def log_message(self, *_: object) -> None:
-            pass
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Collector) as server:
-        thread = Thread(target=server.serve_forever)
-        thread.start()
-        try:
-            yield server.server_port, spans
-        finally:
-            server.shutdown()
-            thread.join()
+    with LoopbackServer(Collector) as server:
+        yield server.server_port, spans
 
 
 def spans_of(mark: str, spans: Spans) -> Spans:

@@ -3,9 +3,7 @@
 import json
 import random
 import socket
-import threading
 from contextlib import ExitStack
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
@@ -22,6 +20,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (
     home_of,
     log_in,
 )
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import HOSTILE, agent, wait_until
 
@@ -34,11 +33,11 @@ REFUSED = ("not-allowed", "capability-denied")
 CALLERS = ("drawn", "asker", "unlucky")
 
 
-class Server(BaseHTTPRequestHandler):
+class Server(QuietHandler):
     """A web server, and a model that answers every prompt."""
 
     def answer(self):
-        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.read_body()
         self.send_response(200)
         self.end_headers()
         choice = {"delta": {"content": "hello"}, "finish_reason": "stop"}
@@ -47,18 +46,13 @@ class Server(BaseHTTPRequestHandler):
 
     do_GET = do_POST = do_DELETE = answer
 
-    def log_message(self, *_):
-        pass
-
 
 @pytest.fixture(scope="module")
 def mesh():
     with ExitStack() as stack:
         ports = []
         for _ in range(2):
-            server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Server))
-            threading.Thread(target=server.serve_forever, args=(0.02,)).start()
-            stack.callback(server.shutdown)
+            server = stack.enter_context(LoopbackServer(Server))
             ports.append(server.server_port)
         directory = stack.enter_context(world.directory())
         config = "".join(

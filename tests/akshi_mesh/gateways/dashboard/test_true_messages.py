@@ -4,8 +4,6 @@ import json
 import os
 import re
 import signal
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from playwright.sync_api import expect
@@ -23,6 +21,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (
     chromium,  # noqa: F401 - a fixture
     home_of,
 )
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import HOSTILE, agent, wait_until
 
@@ -31,24 +30,18 @@ from tests.promises.world import HOSTILE, agent, wait_until
 pytestmark = pytest.mark.slow("extended")
 
 
-class Orders(BaseHTTPRequestHandler):
+class Orders(QuietHandler):
     def do_DELETE(self):
         self.server.deleted.append(self.path)
         self.send_response(204)
         self.end_headers()
 
-    def log_message(self, *_):
-        pass
-
 
 @pytest.fixture
 def shop():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Orders) as server:
+    with LoopbackServer(Orders) as server:
         server.deleted = []
-        server.url = f"http://127.0.0.1:{server.server_port}"
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
-        server.shutdown()
 
 
 @pytest.fixture
