@@ -1,12 +1,11 @@
 """The built-in assistant gets instructions, a model and a tool for Python, on a real node."""
 
 import json
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.features.agents import operations as agents
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import without_preamble
 from tests.promises import world
 
@@ -14,11 +13,11 @@ pytestmark = pytest.mark.slow
 ROUTE = '[[router.routes]]\nname = "{0}"\nprovider = "openai"\nmodel = "{0}"\nbase_url = "{1}"\n'
 
 
-class Model(BaseHTTPRequestHandler):
+class Model(QuietHandler):
     """Runs the user's text as Python if it can. Otherwise, it returns its name and instructions."""
 
     def do_POST(self):
-        asked = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        asked = self.read_json()
         first, last = asked["messages"][0], asked["messages"][-1]
         message = {"content": f"{asked['model']}: {first['content'].splitlines()[0]}"}
         if last["role"] == "tool":
@@ -30,27 +29,17 @@ class Model(BaseHTTPRequestHandler):
             }
             message = {"tool_calls": [{"id": "1", "type": "function", "function": call}]}
         choice = {"message": {"role": "assistant", **message}, "finish_reason": "stop"}
-        body = json.dumps({"choices": [choice]}).encode()
-        self.send_response(200)
-        self.send_header("content-type", "application/json")
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
+        self.send_json(200, {"choices": [choice]})
 
 
 @pytest.fixture(scope="module")
 def node():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Model) as server, world.directory() as directory:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{server.server_port}/v1"
+    with LoopbackServer(Model) as server, world.directory() as directory:
+        url = f"{server.url}/v1"
         routes = "".join(ROUTE.format(name, url) for name in ("large", "small"))
         ann = world.node(directory, "ann", f'[router]\ndefault_route = "large"\n{routes}')
         with world.running(ann):
             yield ann
-        server.shutdown()
 
 
 def ask(node, agent, text):

@@ -3,13 +3,13 @@
 import json
 import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import trio
 
 from akshi_mesh import client
 from akshi_mesh.features.task import operations as tasks
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import WAIT_S
 
@@ -81,13 +81,13 @@ source = "inner.py"
 """
 
 
-class Model(BaseHTTPRequestHandler):
+class Model(QuietHandler):
     """Sends its first word, and sends the rest only after a caller has seen it."""
 
     is_seen = threading.Event()
 
     def do_POST(self):
-        messages = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["messages"]
+        messages = self.read_json()["messages"]
         self.send_response(200)
         self.end_headers()
         last = messages[-1]["content"]
@@ -106,21 +106,11 @@ class Model(BaseHTTPRequestHandler):
             f"data: {json.dumps({'choices': [{'delta': delta, **more}]})}\n\n".encode()
         )
 
-    def log_message(self, *_):
-        """Print nothing."""
-
 
 @contextmanager
 def serving():
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Model)
-    thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
-    thread.start()
-    try:
-        yield f"http://127.0.0.1:{server.server_port}"
-    finally:
-        server.shutdown()
-        server.server_close()
-        thread.join()
+    with LoopbackServer(Model) as server:
+        yield server.url
 
 
 @pytest.fixture(scope="module")

@@ -7,13 +7,13 @@ import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.spend import operations as spend
 from akshi_mesh.features.task import operations as tasks
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import HOSTILE, WAIT_S, agent, wait_until
 
@@ -40,11 +40,11 @@ daily = "5.00EUR"
 """
 
 
-class Handler(BaseHTTPRequestHandler):
+class Handler(QuietHandler):
     """Acts as a model and a shop, and finishes no response until the test allows it."""
 
     def do_POST(self):
-        body = self.rfile.read(int(self.headers["Content-Length"])).decode()
+        body = self.read_body().decode()
         is_model = self.path == "/api/chat"
         self.server.asked.append(json.loads(body)["messages"][0]["content"] if is_model else body)
         if body == "never":
@@ -64,15 +64,10 @@ class Handler(BaseHTTPRequestHandler):
     def _say(self, event):
         self.wfile.write(json.dumps(event).encode() + b"\n")
 
-    def log_message(self, *_): ...
 
-
-class Server(ThreadingHTTPServer):
-    request_queue_size = 64
-
+class Server(LoopbackServer):
     def __init__(self):
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
+        super().__init__(Handler)
         self.asked, self.may_answer, self.words = [], threading.Event(), WORDS
 
     def wait_asked(self, count):
@@ -85,10 +80,8 @@ class Server(ThreadingHTTPServer):
 @pytest.fixture
 def server():
     with Server() as server:
-        threading.Thread(target=server.serve_forever, args=(0.02,)).start()
         yield server
         server.may_answer.set()
-        server.shutdown()
 
 
 @contextmanager

@@ -1,13 +1,12 @@
 """Database, inference and semantic search calls through a real node, from guest to storage."""
 
 import json
-import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, ClassVar
 
 import pytest
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import HOSTILE, Node, agent
 
@@ -16,13 +15,13 @@ pytestmark = pytest.mark.slow("processes")
 KEY = "sk-not-for-guests-0123456789"
 
 
-class Provider(BaseHTTPRequestHandler):
+class Provider(QuietHandler):
     """An OpenAI-compatible service that echoes the key that it was sent."""
 
     heard: ClassVar[list[dict[str, Any]]] = []
 
     def do_POST(self) -> None:
-        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        body = self.read_json()
         self.heard.append({"path": self.path, "key": self.headers["Authorization"], "body": body})
         events = [
             {"choices": [{"delta": {"content": f"you sent {self.headers['Authorization']}, "}}]},
@@ -30,20 +29,13 @@ class Provider(BaseHTTPRequestHandler):
             {"choices": [], "usage": {"prompt_tokens": 10, "completion_tokens": 4}},
         ]
         said = "".join(f"data: {json.dumps(event)}\n\n" for event in events) + "data: [DONE]\n\n"
-        self.send_response(200)
-        self.send_header("Content-Length", str(len(said)))
-        self.end_headers()
-        self.wfile.write(said.encode())
-
-    def log_message(self, format: str, *_: object) -> None: ...
+        self.send_body(200, said)
 
 
 @pytest.fixture(scope="module")
 def provider() -> Iterator[str]:
-    with ThreadingHTTPServer(("127.0.0.1", 0), Provider) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}/v1"
-        server.shutdown()
+    with LoopbackServer(Provider) as server:
+        yield f"{server.url}/v1"
 
 
 @pytest.fixture(scope="module")

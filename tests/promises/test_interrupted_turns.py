@@ -5,13 +5,13 @@ import re
 import sqlite3
 import threading
 from contextlib import closing
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations as tasks
 from sandbox.rules.labels import HISTORY
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import ROUTE, call, reply_to, without_preamble
 from tests.promises import world
 
@@ -26,11 +26,11 @@ ask = "always"
 TOOLS = [{"name": name, "inputSchema": {"type": "object"}} for name in ("send", "stall", "erase")]
 
 
-class Handler(BaseHTTPRequestHandler):
+class Handler(QuietHandler):
     """A model and an MCP server. After a tool call, the user's last word can break the model."""
 
     def do_POST(self):
-        request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        request = self.read_json()
         if self.path == "/mcp":
             self.serve_tools(request)
         else:
@@ -77,29 +77,17 @@ class Handler(BaseHTTPRequestHandler):
         self.server.may_continue.wait(world.WAIT_S)
 
     def respond(self, status, text):
-        try:
-            self.send_response(status)
-            self.send_header("content-type", "application/json")
-            self.send_header("content-length", str(len(text)))
-            self.end_headers()
-            self.wfile.write(text.encode())
-        except ConnectionError:  # the node gave up a stalled request
-            pass
-
-    def log_message(self, *_):
-        pass
+        self.send_body(status, text, "application/json")
 
 
 @pytest.fixture(scope="module")
 def shared_server():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with LoopbackServer(Handler) as server:
         server.prompts = []
         server.calls = []
         server.is_stalled = threading.Event()
         server.may_continue = threading.Event()
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
-        server.shutdown()
 
 
 @pytest.fixture

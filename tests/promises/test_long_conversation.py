@@ -3,14 +3,13 @@
 import json
 import re
 import sqlite3
-import threading
 from contextlib import closing
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations as tasks
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import ROUTE
 from tests.promises import world
 
@@ -20,42 +19,31 @@ PRICES = 'price_in = "1.00USD"\nprice_out = "1.00USD"\n'
 TOKENS = 1_000  # per prompt, which costs 0.001 USD
 
 
-class Parrot(BaseHTTPRequestHandler):
+class Parrot(QuietHandler):
     """A model that repeats the start of the last message, if the prompt fits its window."""
 
     def do_POST(self):
         server = self.server
-        body = self.rfile.read(int(self.headers["content-length"])).decode()
+        body = self.read_body().decode()
         # As in vLLM, the reply's token limit counts against the window.
         if len(body) + json.loads(body)["max_tokens"] > server.window_chars:
             server.rejected += 1
             error = {"message": "the request exceeds the available context size"}
-            self.respond(400, json.dumps({"error": error}))
+            self.send_body(400, json.dumps({"error": error}))
             return
         server.prompts.append(body)
         last = json.loads(body)["messages"][-1]["content"]
         text = " ".join(re.findall(r"The code word is \S+", last)[:1]) or last[:200]
         choices = [{"delta": {"content": text}, "finish_reason": "stop"}]
         event = {"choices": choices, "usage": {"prompt_tokens": TOKENS - 9, "completion_tokens": 9}}
-        self.respond(200, f"data: {json.dumps(event)}\n\ndata: [DONE]\n\n")
-
-    def respond(self, status, text):
-        self.send_response(status)
-        self.send_header("content-length", str(len(text)))
-        self.end_headers()
-        self.wfile.write(text.encode())
-
-    def log_message(self, *_):
-        pass
+        self.send_body(200, f"data: {json.dumps(event)}\n\ndata: [DONE]\n\n")
 
 
 @pytest.fixture(scope="module")
 def model():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Parrot) as server:
+    with LoopbackServer(Parrot) as server:
         server.prompts = []
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
-        server.shutdown()
 
 
 @pytest.fixture(scope="module")

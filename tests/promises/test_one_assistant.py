@@ -1,9 +1,7 @@
 """The built-in assistant is the same however it was added, on a real node."""
 
-import threading
 import tomllib
 from dataclasses import replace
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -11,6 +9,7 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.task import operations as tasks
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import call, obedient_model
 from tests.promises import world
 
@@ -28,14 +27,11 @@ GUARDED = ("written", *ADDED)
 SCHEDULE_TOOLS = {"set_reminder", "schedule_task", "watch"}
 
 
-class _Site(BaseHTTPRequestHandler):
+class _Site(QuietHandler):
     def do_GET(self):
         self.server.paths.append(self.path)
         self.send_response(200)
         self.end_headers()
-
-    def log_message(self, *_):
-        pass
 
 
 @pytest.fixture(scope="module")
@@ -46,12 +42,9 @@ def model():
 
 @pytest.fixture(scope="module")
 def site():
-    with ThreadingHTTPServer(("127.0.0.1", 0), _Site) as site:
+    with LoopbackServer(_Site) as site:
         site.paths = []
-        site.url = f"http://127.0.0.1:{site.server_port}"
-        threading.Thread(target=site.serve_forever, daemon=True).start()
         yield site
-        site.shutdown()
 
 
 @pytest.fixture(scope="module")

@@ -1,6 +1,5 @@
 """Python's standard timeouts work in an agent, even across parking, restarts and replays."""
 
-import http.server
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +8,7 @@ import pytest
 
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations as tasks
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import WAIT_S, wait_until
 
@@ -136,7 +136,7 @@ ASKED = []
 def url():
     is_over = threading.Event()
 
-    class Handler(http.server.BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_GET(self):
             ASKED.append(self.path)
             if self.path == "/never":
@@ -146,11 +146,9 @@ def url():
             self.end_headers()
             self.wfile.write(self.path.encode())
 
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}"
+    with LoopbackServer(Handler) as server:
+        yield server.url
         is_over.set()
-        server.shutdown()
 
 
 @pytest.fixture(scope="module")

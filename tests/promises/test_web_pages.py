@@ -1,11 +1,10 @@
 """A new assistant reads a site that was granted by its host, on a real node."""
 
 import json
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import call, obedient_model
 from tests.promises import world
 from tests.stories.web_research import Story
@@ -14,7 +13,7 @@ pytestmark = pytest.mark.slow
 PAGE = b"<nav>Menu</nav><main><a href=story>Bridge approved</a></main>"
 
 
-class _Pages(BaseHTTPRequestHandler):
+class _Pages(QuietHandler):
     """Redirects to /news/ with a cookie, until the client returns that cookie."""
 
     def do_GET(self):
@@ -27,9 +26,6 @@ class _Pages(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(PAGE if has_cookie else b"")
 
-    def log_message(self, *_):
-        pass
-
 
 @pytest.fixture(scope="module")
 def model():
@@ -41,11 +37,9 @@ def model():
 def story(model):
     with (
         world.directory() as directory,
-        ThreadingHTTPServer(("127.0.0.1", 0), _Pages) as site,
+        LoopbackServer(_Pages) as site,
     ):
         site.requests = []
-        site.url = f"http://127.0.0.1:{site.server_port}"
-        threading.Thread(target=site.serve_forever, daemon=True).start()
         notes = directory / "notes"
         notes.mkdir()
         node = world.node(directory, "ann", model.route)
@@ -55,7 +49,6 @@ def story(model):
         node.must("agents", "labels", "assistant", "--on")
         with world.running(node):
             yield Story(node, site, notes)
-        site.shutdown()
 
 
 def test_page_behind_a_cookie_starts_with_its_content_and_has_its_links(story):

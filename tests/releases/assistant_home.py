@@ -9,7 +9,6 @@ both use this module. The recorder calls the tools by their names since 0.12.
 import json
 import threading
 from contextlib import contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from tests.akshi_mesh.assistant.channels.fake_telegram import (
     TOKEN,
@@ -17,6 +16,7 @@ from tests.akshi_mesh.assistant.channels.fake_telegram import (
     TelegramPhone,
     fake_telegram,
 )
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.releases.nodes import Node, installed, wait_for
 
 ARCHIVE = "assistant.tar.xz"
@@ -43,11 +43,11 @@ def call(tool, **arguments):
     return f"call {tool} {json.dumps(arguments)}"
 
 
-class _Model(BaseHTTPRequestHandler):
+class _Model(QuietHandler):
     """Obeys the last message's lines, `call TOOL JSON` or `say TEXT`, at one line per prompt."""
 
     def do_POST(self):
-        messages = json.loads(self.rfile.read(int(self.headers["content-length"])))["messages"]
+        messages = self.read_json()["messages"]
         self.server.prompts.append(messages)
         self.server.may_answer.wait()
         start = max(at for at, message in enumerate(messages) if message["role"] == "user")
@@ -69,24 +69,19 @@ class _Model(BaseHTTPRequestHandler):
         with suppress(ConnectionError):  # the node may have stopped while the answer was held
             self.wfile.write(body)
 
-    def log_message(self, *_):
-        pass
-
 
 @contextmanager
 def scripted_model():
     """Yield a server with the attributes `url`, `prompts` and the event `may_answer`."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), _Model) as server:
-        server.url = f"http://127.0.0.1:{server.server_port}/v1"
+    with LoopbackServer(_Model) as server:
+        server.url += "/v1"
         server.prompts = []
         server.may_answer = threading.Event()
         server.may_answer.set()
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         try:
             yield server
         finally:
             server.may_answer.set()
-            server.shutdown()
 
 
 def pending_request(node):

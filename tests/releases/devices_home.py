@@ -8,10 +8,9 @@ test_devices_home.py both use this module.
 import json
 import os
 import re
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.releases import belongings
 from tests.releases.nodes import Node, installed, wait_for
 
@@ -32,11 +31,11 @@ echo '{}' > package-lock.json
 """
 
 
-class _Model(BaseHTTPRequestHandler):
+class _Model(QuietHandler):
     """Stores `FACT` when told to, and otherwise answers whether the prompt contains it."""
 
     def do_POST(self):
-        body = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        body = self.read_json()
         message = {"role": "assistant", "content": f"knows: {FACT in str(body['messages'])}"}
         if "Remember" in str(body["messages"][-1]["content"]):
             function = {"name": "remember", "arguments": json.dumps({"fact": FACT})}
@@ -48,31 +47,18 @@ class _Model(BaseHTTPRequestHandler):
         text = json.dumps({"id": "1", "model": "big", "usage": usage, "choices": [choice]})
         if body.get("stream"):
             text = f"data: {text}\n\ndata: [DONE]\n\n"
-        self.send_response(200)
-        self.send_header(
-            "content-type", "text/event-stream" if body.get("stream") else "application/json"
-        )
-        self.send_header("content-length", str(len(text)))
-        self.end_headers()
-        self.wfile.write(text.encode())
-
-    def log_message(self, *_):
-        pass
+        self.send_body(200, text, "text/event-stream" if body.get("stream") else "application/json")
 
 
 @contextmanager
 def model_of(laptop):
     """Serve a model during the block, and configure it in the stopped node `laptop`."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), _Model) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+    with LoopbackServer(_Model) as server:
         (laptop.home / "runtime.toml").write_text(
             '[[router.routes]]\nname = "big"\nprovider = "openai"\nmodel = "big"\n'
-            f'base_url = "http://127.0.0.1:{server.server_port}/v1"\n'
+            f'base_url = "{server.url}/v1"\n'
         )
-        try:
-            yield
-        finally:
-            server.shutdown()
+        yield
 
 
 def _add_recipe_agent(desktop, work):

@@ -8,7 +8,8 @@ import json
 import threading
 from collections import Counter
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 ARCHIVE = "programs.tar.xz"
 OF_0_1 = "0ab1d61e"
@@ -71,12 +72,11 @@ def config(release, url):
     return "".join([*parts, _LIMITED])
 
 
-class _Server(ThreadingHTTPServer):
+class _Server(LoopbackServer):
     """Serves a model and a counter. It holds each read, so that tasks overlap if they can."""
 
     def __init__(self):
-        super().__init__(("127.0.0.1", 0), _Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
+        super().__init__(_Handler)
         self.count = 0
         self._open = Counter()
         self._changed = threading.Condition()
@@ -95,36 +95,22 @@ class _Server(ThreadingHTTPServer):
         return str(count)
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(QuietHandler):
     def do_GET(self):
-        self._send("text/plain", self.server.page(self.path))
+        self.send_body(200, self.server.page(self.path), "text/plain")
 
     def do_POST(self):
-        request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        request = self.read_json()
         said = {"role": "assistant", "content": "No."}
         if request.get("stream"):
             event = json.dumps({"choices": [{"delta": said, "finish_reason": "stop"}]})
-            self._send("text/event-stream", f"data: {event}\n\ndata: [DONE]\n\n")
+            self.send_body(200, f"data: {event}\n\ndata: [DONE]\n\n", "text/event-stream")
         else:
             answer = {"choices": [{"message": said, "finish_reason": "stop"}]}
-            self._send("application/json", json.dumps(answer))
-
-    def _send(self, kind, text):
-        self.send_response(200)
-        self.send_header("content-type", kind)
-        self.send_header("content-length", str(len(text)))
-        self.end_headers()
-        self.wfile.write(text.encode())
-
-    def log_message(self, *_):
-        pass
+            self.send_json(200, answer)
 
 
 @contextmanager
 def serving():
     with _Server() as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        try:
-            yield server.url
-        finally:
-            server.shutdown()
+        yield server.url

@@ -7,11 +7,10 @@ an `akshi.Assistant` that has paid the baker, and waits for approval to pay the 
 and test_settings_home.py both use this module.
 """
 
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from tests import postgres
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.releases.assistant_home import ROUTE, call, scripted_model
 from tests.releases.copies_home import LISTEN, append
 from tests.releases.nodes import Node, installed, wait_for
@@ -117,22 +116,17 @@ tier = 2
 """
 
 
-class _EmptyBucket(BaseHTTPRequestHandler):
+class _EmptyBucket(QuietHandler):
     def do_GET(self):
         self.send_response(200)
         self.end_headers()
         self.wfile.write(b"<ListBucketResult/>")
 
-    def log_message(self, *_):
-        pass
-
 
 @contextmanager
 def _s3_server():
-    with HTTPServer(("127.0.0.1", 0), _EmptyBucket) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
+    with LoopbackServer(_EmptyBucket) as server:
+        yield server.url
 
 
 def _write_agents(server, model_url):

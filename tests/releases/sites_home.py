@@ -13,11 +13,9 @@ Each agent of the headquarters is written into runtime.toml by hand, and has a w
 The recorder and test_sites_home.py both use this module.
 """
 
-import json
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.releases.assistant_home import ROUTE, scripted_model
 from tests.releases.copies_home import LISTEN
 from tests.releases.nodes import Node, installed, wait_for
@@ -113,39 +111,25 @@ _CARD = {
 _MESSAGE = {"messageId": "1", "role": "ROLE_AGENT", "parts": [{"text": "200"}]}
 
 
-class _Shop(BaseHTTPRequestHandler):
+class _Shop(QuietHandler):
     """Records each POST, and answers every request as an A2A server."""
 
     def do_POST(self):
-        body = self.rfile.read(int(self.headers["content-length"]))
+        body = self.read_body()
         self.server.posts.append((self.path, body.decode()))
-        self._reply({"jsonrpc": "2.0", "id": 1, "result": {"message": _MESSAGE}})
+        self.send_json(200, {"jsonrpc": "2.0", "id": 1, "result": {"message": _MESSAGE}})
 
     def do_GET(self):
-        self._reply(_CARD)
-
-    def _reply(self, value):
-        body = json.dumps(value).encode()
-        self.send_response(200)
-        self.send_header("content-type", "application/json")
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
+        self.send_json(200, _CARD)
 
 
 @contextmanager
 def shop():
     """Serve `SHOP`, and yield the list of its POSTs, as (path, body)."""
-    with ThreadingHTTPServer(("127.0.0.1", SHOP_PORT), _Shop) as server:
-        server.posts = []
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        try:
-            yield server.posts
-        finally:
-            server.shutdown()
+    server = LoopbackServer(_Shop, SHOP_PORT)
+    server.posts = []
+    with server:
+        yield server.posts
 
 
 def stock(node):

@@ -1,12 +1,11 @@
 """An unfinished task resumes although its prompt quotes the time, or what the node wrote."""
 
-import json
 import sys
 import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import call, obedient_model
 from tests.releases.nodes import Node, python_of, wait_for
 from tests.sandbox.runtimes.native_world import needs_jail
@@ -62,12 +61,12 @@ approval.http_fetch = {{ when = "high", timeout_s = 3600 }}
 """
 
 
-class Handler(BaseHTTPRequestHandler):
+class Handler(QuietHandler):
     def do_DELETE(self):
         self._reply({})
 
     def do_POST(self):
-        body = self.rfile.read(int(self.headers["content-length"]))
+        body = self.read_body()
         self.server.bodies.append(body.decode())
         if b" of 2:" in body:
             self.server.both_prompts.wait(60)
@@ -78,24 +77,16 @@ class Handler(BaseHTTPRequestHandler):
 
     def _reply(self, value):
         self.server.paths.append(self.path)
-        data = json.dumps(value).encode()
-        self.send_response(200)
-        self.send_header("content-type", "application/json")
-        self.send_header("content-length", str(len(data)))
-        self.end_headers()
-        self.wfile.write(data)
+        self.send_json(200, value)
 
 
 @pytest.fixture
 def server():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with LoopbackServer(Handler) as server:
         server.paths = []
         server.bodies = []
         server.both_prompts = threading.Barrier(2)
-        server.url = f"http://127.0.0.1:{server.server_port}"
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         yield server
-        server.shutdown()
 
 
 def pending_requests(node, task_id):

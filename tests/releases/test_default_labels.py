@@ -3,8 +3,6 @@
 import json
 import shutil
 import sys
-import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 
 import pytest
@@ -12,6 +10,7 @@ import pytest
 from akshi_mesh.config.edit import ConfigEdit
 from identity.trust import Capability
 from tests.akshi_mesh.config.owner_examples import DECLARED, ENDPOINTS, GATE
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.releases import record
 from tests.releases.copies_home import LISTEN
 from tests.releases.nodes import wait_for
@@ -38,23 +37,18 @@ def get(url):
     return ["http-fetch.fetch", json.dumps({"method": "GET", "url": url}).replace("/", "\\/")]
 
 
-class Recorder(BaseHTTPRequestHandler):
+class Recorder(QuietHandler):
     def do_GET(self):
         self.server.paths.append(self.path)
         self.send_response(200)
         self.end_headers()
 
-    def log_message(self, *_):
-        pass
-
 
 @pytest.fixture(scope="module")
 def web():
-    with HTTPServer(("127.0.0.1", 0), Recorder) as server:
-        server.paths, server.url = [], f"http://127.0.0.1:{server.server_port}"
-        threading.Thread(target=server.serve_forever, args=(0.02,)).start()
+    with LoopbackServer(Recorder) as server:
+        server.paths = []
         yield server
-        server.shutdown()
 
 
 def configure(node, notes, url):

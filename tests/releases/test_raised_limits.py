@@ -1,10 +1,8 @@
 """A task that caught a refusal from release 0.4 resumes, although the limit is now higher."""
 
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-
 import pytest
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.releases.nodes import Node, python_of, wait_for
 from tests.sandbox.runtimes.native_world import needs_jail
 
@@ -65,9 +63,9 @@ CONFIG = (
 )
 
 
-class Handler(BaseHTTPRequestHandler):
+class Handler(QuietHandler):
     def do_POST(self):
-        self.rfile.read(int(self.headers["content-length"]))
+        self.read_body()
         self.server.paths.append(self.path)
         if self.server.hangs:
             self.rfile.read()
@@ -78,17 +76,15 @@ class Handler(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def server():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+    with LoopbackServer(Handler) as server:
         server.paths = []
         server.hangs = True
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
-        server.shutdown()
 
 
 @needs_jail
 def test_old_tasks_replay_their_refusals_and_new_tasks_get_the_new_limits(server, tmp_path_factory):
-    url = f"http://127.0.0.1:{server.server_port}"
+    url = server.url
     program = tmp_path_factory.mktemp("program")
     program.chmod(0o755)  # the jail may run as another user
     (program / "agent.py").write_text(NATIVE)

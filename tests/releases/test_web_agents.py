@@ -1,13 +1,12 @@
 """Agents that were written for an earlier release get the HTTP responses that they expect."""
 
 import json
-import threading
 from contextlib import contextmanager, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import httpx
 import pytest
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.releases.nodes import Node, unpack_home
 from tests.releases.web_servers import PROGRAMS, web_server
 
@@ -50,7 +49,7 @@ limits.wall_clock_s = 600  # the tests are about fuel, and a busy machine needs 
 """
 
 
-class LargePage(BaseHTTPRequestHandler):
+class LargePage(QuietHandler):
     def do_GET(self):
         self.send_response(200)
         self.send_header("content-length", str(len(LINK) * LINKS))
@@ -61,10 +60,8 @@ class LargePage(BaseHTTPRequestHandler):
 
 @contextmanager
 def serving(handler):
-    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
+    with LoopbackServer(handler) as server:
+        yield server.url
 
 
 @pytest.fixture(scope="module")

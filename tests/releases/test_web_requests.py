@@ -3,11 +3,10 @@
 import gzip
 import json
 import random
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.releases.nodes import Node, python_of, wait_for
 
 pytestmark = pytest.mark.slow("releases_extended")
@@ -64,7 +63,7 @@ endpoints.allowed = ["private {origin}"]
 """
 
 
-class Store(BaseHTTPRequestHandler):
+class Store(QuietHandler):
     def do_HEAD(self):
         self.send_response(200)
         if self.path == "/length":
@@ -76,7 +75,7 @@ class Store(BaseHTTPRequestHandler):
         self.wfile.write(b"valid" if self.headers["x-api-key"] == SECRET else b"invalid")
 
     def do_POST(self):
-        body = self.rfile.read(int(self.headers["content-length"]))
+        body = self.read_body()
         upload = (self.path, self.headers["content-encoding"], gzip.decompress(body))
         self.server.uploads.append(upload)
         self.do_HEAD()
@@ -87,12 +86,10 @@ class Store(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def store():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Store) as server:
+    with LoopbackServer(Store) as server:
         server.uploads = []
-        server.origin = f"http://127.0.0.1:{server.server_port}"
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        server.origin = server.url
         yield server
-        server.shutdown()
 
 
 @pytest.fixture
