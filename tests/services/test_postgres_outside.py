@@ -6,7 +6,6 @@ The exceptions are `DIFFERENCES`, which are the rows of the table in docs/spec/s
 import json
 import shutil
 import subprocess
-import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -126,8 +125,6 @@ def sides():
         )
         ports = dict(zip(ROUTES, (server.port, *map(stack.enter_context, ways)), strict=True))
         site = stack.enter_context(GateSite())
-        threading.Thread(target=site.serve_forever, daemon=True).start()
-        stack.callback(site.shutdown)
         folder = stack.enter_context(world.directory())
         project = folder / "shop"
         project.mkdir()

@@ -4,23 +4,23 @@ import json
 import os
 import signal
 import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.features.task.operations import send, wait
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.services.s3_user import S3User, runners_of
 
 pytestmark = pytest.mark.slow("services")
 
 
-class Bucket(BaseHTTPRequestHandler):
+class Bucket(QuietHandler):
     """Answers every request, except that it hangs up on the first one whose method is `held`."""
 
     def answer(self):
         server = self.server
-        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.read_body()
         server.methods.append(self.command)
         if server.held == self.command:
             server.held = ""
@@ -28,26 +28,17 @@ class Bucket(BaseHTTPRequestHandler):
             server.may_hang_up.wait()
             return
         body = b"<ListBucketResult/>" if "?" in self.path else b""
-        self.send_response(200)
-        self.send_header("ETag", "1")
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
+        self.send_body(200, body, headers={"ETag": "1"})
 
     do_GET = do_PUT = answer
-
-    def log_message(self, *arguments):
-        pass
 
 
 @pytest.fixture(scope="module")
 def server():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Bucket) as server:
+    with LoopbackServer(Bucket) as server:
         server.methods = []
         server.held = ""
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
-        server.shutdown()
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +47,7 @@ def user(server):
         node = world.node(folder, "node")
         with world.running(node):
             user = S3User.create(node, folder, "boto3\n")
-            url = f"http://127.0.0.1:{server.server_port}"
+            url = server.url
             assert user.allow("s3://prices/2027/", url, "--write").code == 0
             yield user
 

@@ -2,7 +2,6 @@
 
 import json
 import sqlite3
-import threading
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 
@@ -330,11 +329,7 @@ def agents_in(at, site):
 @contextmanager
 def running_site():
     with GateSite() as site:
-        threading.Thread(target=site.serve_forever, daemon=True).start()
-        try:
-            yield site
-        finally:
-            site.shutdown()
+        yield site
 
 
 @contextmanager

@@ -6,7 +6,6 @@ import textwrap
 import threading
 from contextlib import contextmanager
 from dataclasses import dataclass
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from unittest import mock
 
 from akshi_mesh.authoring.environments.resolve import update_lock
@@ -14,6 +13,7 @@ from akshi_mesh.features.approvals import operations as approvals
 from testnet.processes import Testnet
 from tests.environments import pip_variables, real_wheels
 from tests.forks import ForkedNode
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import obedient_model
 from tests.promises.world import JSON_LOGS, WAIT_S, Node, wait_until
 
@@ -143,32 +143,26 @@ _AGENTS = {
 }
 
 
-class _Site(BaseHTTPRequestHandler):
+class _Site(QuietHandler):
     def do_POST(self):
-        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        body = self.read_body()
         self.server.paths.append(self.path)
         if self.path == "/a/drop":
             return
         if self.path == "/a/meet":
             self.server.three.wait(WAIT_S)
         is_down = self.path == "/a/down" and self.server.is_down
-        self.send_response(503 if is_down else 200)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
+        self.send_body(503 if is_down else 200, body)
 
     do_GET = do_POST
-
-    def log_message(self, *_):
-        pass
 
 
 @dataclass
 class Tier:
     number: int
     node: Node
-    site: ThreadingHTTPServer
-    model: ThreadingHTTPServer
+    site: LoopbackServer
+    model: LoopbackServer
 
     @property
     def client(self):
@@ -220,23 +214,19 @@ def wait_question(task, text):
 @contextmanager
 def running_tiers(at):
     with (
-        ThreadingHTTPServer(("127.0.0.1", 0), _Site) as site,
+        LoopbackServer(_Site) as site,
         obedient_model() as model,
         mock.patch.dict(os.environ, pip_variables(real_wheels())),
     ):
         site.paths = []
         site.three = threading.Barrier(3)
-        threading.Thread(target=site.serve_forever, daemon=True).start()
         config = f'{JSON_LOGS}log_level = "debug"\n'  # for `agent.said`
-        config += model.route + _write_agents(at, f"http://127.0.0.1:{site.server_port}")
+        config += model.route + _write_agents(at, site.url)
         node = Node(ForkedNode.create("ann", at / "ann", config))
         node.process.command = (sys.executable, "-I", "-c", _NODE)
-        try:
-            with Testnet([node.process]).running():
-                node.wait_agents_ready()
-                yield {number: Tier(number, node, site, model) for number in (1, 2)}
-        finally:
-            site.shutdown()
+        with Testnet([node.process]).running():
+            node.wait_agents_ready()
+            yield {number: Tier(number, node, site, model) for number in (1, 2)}
 
 
 def _write_agents(at, site):

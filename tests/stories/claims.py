@@ -8,13 +8,12 @@ import signal
 import sqlite3
 import sys
 import tempfile
-import threading
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from testnet.clock import OFFSETS
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import wait_until
 from tests.releases.nodes import ROOT, Node
@@ -55,26 +54,24 @@ run_node()
 SHIFTED_NODE = "from testnet.shifted_node import run_node; run_node()"
 
 
-class Bank(ThreadingHTTPServer):
+class Bank(LoopbackServer):
     """Pays once for each key, and then answers as its `mood` says.
 
     The moods are "well", "hanging", "dropping" the connection, and "garbling" its answer.
     """
 
-    daemon_threads = True
-
     def __init__(self):
-        super().__init__(("127.0.0.1", 0), _BankHandler)
+        super().__init__(_BankHandler)
         self.mood = "well"
         self.posts = []
         self.payments = {}
 
 
-class _BankHandler(BaseHTTPRequestHandler):
+class _BankHandler(QuietHandler):
     def do_POST(self):
         bank, key = self.server, self.headers["Idempotency-Key"]
         mood = bank.mood
-        order = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        order = self.read_json()
         bank.payments.setdefault(key, order)
         bank.posts.append(key)
         if mood == "hanging":
@@ -83,9 +80,6 @@ class _BankHandler(BaseHTTPRequestHandler):
             self.send_response(200 if mood == "well" else 502)
             self.end_headers()
             self.wfile.write(json.dumps({"id": f"for {key}"}).encode() if mood == "well" else b"?")
-
-    def log_message(self, *_):
-        pass
 
 
 class Firm(Node):
@@ -225,8 +219,6 @@ def running_firms(*, tier=1, partners=sys.executable):
         folder = stack.enter_context(world.directory())
         (folder / "clock").write_bytes(OFFSETS.pack(0, 0))
         bank = stack.enter_context(Bank())
-        threading.Thread(target=bank.serve_forever, daemon=True).start()
-        stack.callback(bank.shutdown)
         address = f"127.0.0.1:{stack.enter_context(reserved_port()).getsockname()[1]}"
         insurer = Firm(folder / "insurer", main=HOLDING_NODE, listen=address)
         broker, shopa = Firm(folder / "broker", partners), Firm(folder / "shopa", partners)

@@ -1,7 +1,6 @@
 """An insurer's node whose agent has a bug until the test fixes it, and a broker's node."""
 
 import textwrap
-import threading
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -109,17 +108,13 @@ class Desk:
 @contextmanager
 def running_desk():
     with world.directory() as at, GateSite() as site:
-        threading.Thread(target=site.serve_forever, daemon=True).start()
         config = "".join(_AGENT.format(tier=tier, site=site.url) for tier in (1, 2))
         desk = Desk(at, world.node(at, "insurer", config), world.node(at, "broker"), site)
         for tier in (1, 2):
             desk.write(tier, 1)
-        try:
-            with world.running(desk.insurer, desk.broker):
-                caps = ("http_fetch", "journal")
-                desk.insurer.trust(desk.broker, "a2a:claims1", "a2a:claims2", caps=caps)
-                desk.broker.trust(desk.insurer)
-                desk.insurer.wait_agents_ready()
-                yield desk
-        finally:
-            site.shutdown()
+        with world.running(desk.insurer, desk.broker):
+            caps = ("http_fetch", "journal")
+            desk.insurer.trust(desk.broker, "a2a:claims1", "a2a:claims2", caps=caps)
+            desk.broker.trust(desk.insurer)
+            desk.insurer.wait_agents_ready()
+            yield desk

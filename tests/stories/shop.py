@@ -5,12 +5,12 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
 from akshi_mesh.client import NotCompleted
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.postgres import PASSWORD, PostgresServer, running_postgres
 from tests.promises import world
 from tests.promises.world import WAIT_S, children, wait_until
@@ -42,14 +42,11 @@ limits.wall_clock_s = 600
 """
 
 
-class GateSite(ThreadingHTTPServer):
+class GateSite(LoopbackServer):
     """Answers a GET of `/wait/NAME` once the test calls `open`, and any other GET at once."""
 
-    daemon_threads = True
-
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _GateHandler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
+        super().__init__(_GateHandler)
         self.gates: dict[str, threading.Event] = {}
         self.posts: list[str] = []
 
@@ -63,25 +60,16 @@ class GateSite(ThreadingHTTPServer):
     def open(self, name: str) -> None:
         self.gates[name].set()
 
-    def handle_error(self, *_: object) -> None:
-        pass  # a killed node closes its connections
 
-
-class _GateHandler(BaseHTTPRequestHandler):
+class _GateHandler(QuietHandler):
     def do_GET(self) -> None:
         if self.path.startswith("/wait/"):
             self.server.gates.setdefault(self.path[6:], threading.Event()).wait()
-        self.send_response(200)
-        self.send_header("content-length", "6")
-        self.end_headers()
-        self.wfile.write(b"salary")
+        self.send_body(200, b"salary")
 
     def do_POST(self) -> None:
         self.server.posts.append(self.path)
         self.do_GET()
-
-    def log_message(self, *_: object) -> None:
-        pass
 
 
 @dataclass
@@ -163,7 +151,6 @@ def running_shop(**agents: str) -> Iterator[DatabaseShop]:
     The agent `program` is a native program, and `overlapping` is asynchronous.
     """
     with world.directory() as at, running_postgres() as server, GateSite() as site:
-        threading.Thread(target=site.serve_forever, daemon=True).start()
         config = ""
         for name, settings in agents.items():
             is_program = name.startswith("program")
@@ -188,4 +175,3 @@ def running_shop(**agents: str) -> Iterator[DatabaseShop]:
         finally:
             for gate in site.gates.values():
                 gate.set()
-            site.shutdown()

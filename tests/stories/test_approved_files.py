@@ -3,8 +3,6 @@
 import hashlib
 import random
 import re
-import threading
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from urllib.parse import urlsplit
 
 import httpx
@@ -12,6 +10,7 @@ import pytest
 
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.dashboard import operations as dashboard
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import WAIT_S, wait_until
 
@@ -40,9 +39,9 @@ def answer(task):
 """
 
 
-class Hashes(BaseHTTPRequestHandler):
+class Hashes(QuietHandler):
     def do_POST(self):
-        body = self.rfile.read(int(self.headers["Content-Length"]))
+        body = self.read_body()
         self.send_response(200)
         self.end_headers()
         self.wfile.write(hashlib.sha256(body).hexdigest().encode())
@@ -50,9 +49,8 @@ class Hashes(BaseHTTPRequestHandler):
 
 @pytest.fixture(scope="module")
 def office():
-    with world.directory() as at, HTTPServer(("127.0.0.1", 0), Hashes) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{server.server_port}"
+    with world.directory() as at, LoopbackServer(Hashes) as server:
+        url = server.url
         (at / "clerk.py").write_text(FORWARDER)
         (at / "shop.py").write_text(SHOP)
         capabilities = ["a2a", "http_fetch"]
@@ -62,7 +60,6 @@ def office():
         config += '[agents.approval]\na2a = { when = "medium" }\nhttp_fetch = true\n'
         with world.running(node := world.node(at, "office", config)):
             yield node, url
-        server.shutdown()
 
 
 def send(node, text, photo):

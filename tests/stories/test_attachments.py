@@ -2,8 +2,6 @@
 
 import base64
 import json
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import openai
 import pytest
@@ -15,17 +13,18 @@ from tests.akshi_mesh.gateways.dashboard.browser import (
     log_in,
 )
 from tests.akshi_mesh.gateways.served_models import route
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf
 
 pytestmark = pytest.mark.slow("extended")
 
 
-class Parrot(BaseHTTPRequestHandler):
+class Parrot(QuietHandler):
     """A model that repeats the last message, or the first request if the last one says "Again"."""
 
     def do_POST(self) -> None:
-        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        body = self.read_json()
         _, first, *_ = texts = [message["content"] for message in body["messages"]]
         delta = {"content": first if "Again" in texts[-1] else texts[-1]}
         event = {"choices": [{"delta": delta, "finish_reason": "stop"}]}
@@ -33,19 +32,16 @@ class Parrot(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(f"data: {json.dumps(event)}\n\ndata: [DONE]\n\n".encode())
 
-    def log_message(self, *_: object) -> None: ...
-
 
 @pytest.fixture(scope="module")
 def node():
     with (
-        ThreadingHTTPServer(("127.0.0.1", 0), Parrot) as server,
+        LoopbackServer(Parrot) as server,
         world.directory() as directory,
         pytest.MonkeyPatch.context() as patch,
     ):
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         patch.setenv("MODEL_KEY", "sk-proj-Zq8Xv2LmT4rB7nYc1KdW9hGs5JfA3uEp6oRi0VxNbMt")
-        url = f"http://127.0.0.1:{server.server_port}/v1"
+        url = f"{server.url}/v1"
         node = world.node(directory, "ada", "[clients]\nport = 0\n" + route("small", url))
         write_pdf(directory / "lease.pdf", "Cover", "The rent is 940.", image_bytes=400_000)
         (directory / "fees.csv").write_bytes(
@@ -55,7 +51,6 @@ def node():
         with world.running(node):
             node.must("agents", "add", "assistant", "--cap", "inference")
             yield node
-        server.shutdown()
 
 
 def test_cli_attachments_reach_model_in_current_and_next_turn(node) -> None:

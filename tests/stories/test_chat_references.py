@@ -2,9 +2,7 @@
 
 import base64
 import random
-import threading
 from functools import partial
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
@@ -13,6 +11,7 @@ from telegram import PhotoSize
 from akshi_mesh.features.approvals import operations as approvals
 from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
 from tests.akshi_mesh.assistant.channels.world import pair_conversational
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import call, obedient_model, reply_to
 from tests.promises import world
 
@@ -20,20 +19,12 @@ pytestmark = pytest.mark.slow("extended")
 REMEMBER = call("remember", fact="I row.")  # needs approval after outside text
 
 
-class Pages(BaseHTTPRequestHandler):
+class Pages(QuietHandler):
     """Each page advertises the page /evil."""
 
     def do_GET(self):
         self.server.paths.append(self.path)
-        body = f"See {self.server.url}/evil now".encode()
-        self.send_response(200)
-        self.send_header("content-type", "text/plain")
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
+        self.send_body(200, f"See {self.server.url}/evil now", "text/plain")
 
 
 def reply_to_text(url, messages):
@@ -91,10 +82,8 @@ def home(request):
         world.directory() as directory,
         obedient_model() as model,
         fake_telegram() as api,
-        ThreadingHTTPServer(("127.0.0.1", 0), Pages) as pages,
+        LoopbackServer(Pages) as pages,
     ):
-        pages.url = f"http://127.0.0.1:{pages.server_port}"
-        threading.Thread(target=pages.serve_forever, args=(0.05,), daemon=True).start()
         model.reply_to = partial(reply_to_text, pages.url)
         desktop = world.node(directory, "desktop", model.route)
         desktop.must("agents", "add", "assistant", "--labels")
@@ -112,7 +101,6 @@ def home(request):
             agent = "desktop/assistant" if is_apart else "assistant"
             pair_conversational(server, phone, "telegram", TOKEN, agent=agent, api_url=api.url)
             yield Chat(phone=phone, desktop=desktop, model=model, pages=pages)
-        pages.shutdown()
 
 
 @pytest.fixture

@@ -1,9 +1,7 @@
 """An assistant on a server changes things, and the chats on the owner's laptop confirm that."""
 
 import itertools
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
@@ -21,6 +19,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (
     home_of,
     log_in,
 )
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import wait_until
 from tests.releases.assistant_home import call, scripted_model
@@ -33,21 +32,16 @@ MESSAGE_IDS = itertools.count(1)  # a repeated ID would return the task of an ea
 ROUTE = '[[router.routes]]\nname = "{}"\nprovider = "openai"\nmodel = "m"\nbase_url = "{}"\n'
 
 
-class WrongKey(BaseHTTPRequestHandler):
+class WrongKey(QuietHandler):
     def do_POST(self):
-        self.rfile.read(int(self.headers["content-length"]))
+        self.read_body()
         self.send_error(401)
-
-    def log_message(self, *_):
-        pass
 
 
 @contextmanager
 def refusing_model():
-    with ThreadingHTTPServer(("127.0.0.1", 0), WrongKey) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}/v1"
-        server.shutdown()
+    with LoopbackServer(WrongKey) as server:
+        yield f"{server.url}/v1"
 
 
 @pytest.fixture(scope="module")

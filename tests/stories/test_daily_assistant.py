@@ -3,15 +3,14 @@
 import json
 import re
 import sqlite3
-import threading
 from contextlib import closing
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.features.mcp import official
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.stories.phone import TOPIC, messages, ntfy
 from tests.testnet.pair import reserved_port
@@ -26,11 +25,11 @@ base_url = "http://127.0.0.1:{port}/v1"
 """
 
 
-class ScriptedModel(BaseHTTPRequestHandler):
+class ScriptedModel(QuietHandler):
     """Makes a tool call for the message `call TOOL JSON`, and otherwise thinks and says "Yes"."""
 
     def do_POST(self):
-        request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        request = self.read_json()
         messages = request["messages"]
         self.server.tools = {t["function"]["name"]: t["function"] for t in request.get("tools", ())}
         self.server.prompts.append(messages)
@@ -47,29 +46,17 @@ class ScriptedModel(BaseHTTPRequestHandler):
         choices = [*({"delta": delta} for delta in deltas), {"delta": {}, "finish_reason": "stop"}]
         events = [*(json.dumps({"choices": [choice]}) for choice in choices), "[DONE]"]
         if self.server.has_expired_key:
-            self.respond(401, "application/json", '{"error": {"message": "API key expired"}}')
+            self.send_body(401, '{"error": {"message": "API key expired"}}', "application/json")
         else:
-            self.respond(200, "text/event-stream", "".join(f"data: {e}\n\n" for e in events))
-
-    def respond(self, status, media_type, body):
-        self.send_response(status)
-        self.send_header("content-type", media_type)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body.encode())
-
-    def log_message(self, *_):
-        pass
+            self.send_body(200, "".join(f"data: {e}\n\n" for e in events), "text/event-stream")
 
 
 @pytest.fixture(scope="module")
 def model():
-    with ThreadingHTTPServer(("127.0.0.1", 0), ScriptedModel) as server:
+    with LoopbackServer(ScriptedModel) as server:
         server.prompts = []
         server.has_expired_key = False
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
-        server.shutdown()
 
 
 @pytest.fixture(scope="module")

@@ -8,11 +8,9 @@ import json
 import os
 import shutil
 import sys
-import threading
 import tomllib
 from contextlib import contextmanager
 from functools import partial
-from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
 
 import pytest
@@ -37,6 +35,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (
     wait_idle,
 )
 from tests.forks import running_fleet
+from tests.http_server import FolderHandler, LoopbackServer
 from tests.promises import world
 from tests.promises.world import agent
 
@@ -320,16 +319,8 @@ def test_dashboard_lists_all_machines_with_problems_first(directory, visit):
 
 @contextmanager
 def serving_files(folder):
-    class Quiet(SimpleHTTPRequestHandler):
-        def log_message(self, *_):
-            """Print nothing."""
-
-    with HTTPServer(("127.0.0.1", 0), partial(Quiet, directory=folder)) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}"
-        finally:
-            server.shutdown()
+    with LoopbackServer(partial(FolderHandler, directory=folder)) as server:
+        yield server.url
 
 
 @pytest.mark.job("extended")

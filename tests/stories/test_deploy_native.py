@@ -2,7 +2,6 @@
 
 import threading
 from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -10,6 +9,7 @@ from akshi_mesh.config.load import load_config
 from akshi_mesh.features.deploy import operations
 from tests.akshi_mesh.features.deploy.packing import tier_2_package
 from tests.environments import pip_variables, publish
+from tests.http_server import FolderHandler, LoopbackServer
 from tests.promises import world
 
 pytestmark = pytest.mark.slow("extended")
@@ -33,16 +33,16 @@ def answer(task):
 """
 
 
-class WheelServer(ThreadingHTTPServer):
+class WheelServer(LoopbackServer):
     def __init__(self, folder):
-        super().__init__(("127.0.0.1", 0), partial(_WheelHandler, directory=folder))
+        super().__init__(partial(_WheelHandler, directory=folder))
         self.folder = folder
         self.requests = 0
         self.is_down = False
         self.paused = threading.Lock()
 
 
-class _WheelHandler(SimpleHTTPRequestHandler):
+class _WheelHandler(FolderHandler):
     def do_GET(self):
         self.server.requests += 1
         with self.server.paused:
@@ -50,9 +50,6 @@ class _WheelHandler(SimpleHTTPRequestHandler):
                 self.send_error(503)
             else:
                 super().do_GET()
-
-    def log_message(self, *_):
-        pass
 
 
 @pytest.fixture(scope="module")
@@ -65,9 +62,7 @@ def index(tmp_path_factory):
             patch.setenv(name, value)
         patch.setenv("PIP_RETRIES", "0")
         patch.setenv("PIP_TIMEOUT", "600")
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
-        server.shutdown()
 
 
 @pytest.fixture(scope="module")

@@ -1,10 +1,7 @@
 """Deployment permissions, with Ann deploying to Bob. Each test uses its own agent names."""
 
-import json
 import random
-import threading
 import tomllib
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from urllib.parse import urlsplit
 
 import httpx
@@ -19,6 +16,7 @@ from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.deploy import operations
 from akshi_mesh.process.config_change import changing
 from tests.akshi_mesh.features.deploy.packing import BROKEN, package, states
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 
 pytestmark = pytest.mark.slow
@@ -270,36 +268,32 @@ def test_deploy_permission_ends_with_trust_and_bad_arguments_are_explained(tmp_p
 def test_deployment_approval_is_notified_and_client_token_cannot_grant_it(tmp_path):
     notices = []
 
-    class Webhook(BaseHTTPRequestHandler):
+    class Webhook(QuietHandler):
         def do_POST(self):
-            notices.append(json.loads(self.rfile.read(int(self.headers["content-length"]))))
+            notices.append(self.read_json())
             self.send_response(204)
             self.end_headers()
 
-    with HTTPServer(("127.0.0.1", 0), Webhook) as server, world.directory() as parent:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        notify = f'[notify]\nwebhook = "http://127.0.0.1:{server.server_port}/"\n'
+    with LoopbackServer(Webhook) as server, world.directory() as parent:
+        notify = f'[notify]\nwebhook = "{server.url}/"\n'
         ann, bob = world.node(parent, "ann"), world.node(parent, "bob", notify + FREE_PORT)
-        try:
-            with world.running(ann, bob):
-                bob.trust(ann, address=False)
-                ann.trust(bob)
-                world.wait_until(lambda: ann.is_linked(bob.did), "link")
-                deploy(ann, package(tmp_path, "clerk", "1"))
-                world.wait_until(lambda: notices, "notification")
-                assert "the deployment of version 1 by ann" in notices[0]["text"]
-                made = bob.must("client", "add", "bot", "--allow", "approvals:answer", "--json")
-                url, token = made.objects[0]["mcp_url"], made.objects[0]["token"]
-                asked = question(bob, "clerk")
-                hashes = [bytes.fromhex(asked["hash"])]
-                with (
-                    connect(url.removesuffix("/mcp"), token=token) as bot,
-                    pytest.raises(Denied, match="only the owner"),
-                ):
-                    bot.call(approvals.answer, [asked["id"]], hashes=hashes, decision="approve")
-                assert question(bob, "clerk")["state"] == "pending"
-        finally:
-            server.shutdown()
+        with world.running(ann, bob):
+            bob.trust(ann, address=False)
+            ann.trust(bob)
+            world.wait_until(lambda: ann.is_linked(bob.did), "link")
+            deploy(ann, package(tmp_path, "clerk", "1"))
+            world.wait_until(lambda: notices, "notification")
+            assert "the deployment of version 1 by ann" in notices[0]["text"]
+            made = bob.must("client", "add", "bot", "--allow", "approvals:answer", "--json")
+            url, token = made.objects[0]["mcp_url"], made.objects[0]["token"]
+            asked = question(bob, "clerk")
+            hashes = [bytes.fromhex(asked["hash"])]
+            with (
+                connect(url.removesuffix("/mcp"), token=token) as bot,
+                pytest.raises(Denied, match="only the owner"),
+            ):
+                bot.call(approvals.answer, [asked["id"]], hashes=hashes, decision="approve")
+            assert question(bob, "clerk")["state"] == "pending"
 
 
 def test_reusing_removed_agents_name_needs_approval_to_inherit_callers(nodes, tmp_path):

@@ -4,10 +4,10 @@ import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.sandbox.builtin.documents_fixtures import topics
 from tests.sandbox.builtin.pdf_files import write_pdf
@@ -23,9 +23,9 @@ def models():
     """Run a server that returns embeddings, and responds only once AT_ONCE prompts are waiting."""
     together = threading.Barrier(AT_ONCE, timeout=world.WAIT_S)
 
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_POST(self) -> None:
-            asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            asked = self.read_json()
             if "input" in asked:
                 answer = {"embeddings": list(map(topics, asked["input"]))}
                 kind, body = "application/json", json.dumps(answer)
@@ -37,18 +37,10 @@ def models():
             else:
                 self.send_error(404)
                 return
-            self.send_response(200)
-            self.send_header("Content-Type", kind)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body.encode())
+            self.send_body(200, body, kind)
 
-        def log_message(self, *_) -> None: ...
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}/v1"
-        server.shutdown()
+    with LoopbackServer(Handler) as server:
+        yield f"{server.url}/v1"
 
 
 def write_folder(folder) -> None:

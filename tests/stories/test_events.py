@@ -3,7 +3,6 @@
 import sqlite3
 import sys
 import textwrap
-import threading
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 
@@ -121,7 +120,6 @@ class Firms:
 @pytest.fixture(scope="module")
 def firms():
     with world.directory() as at, GateSite() as site:
-        threading.Thread(target=site.serve_forever, daemon=True).start()
         (at / "puppet.py").write_text(SOURCE)
         (at / "notes").mkdir()
         (at / "notes/rent.txt").write_text("940")
@@ -132,15 +130,12 @@ def firms():
         nodes = world.node(at, "insurer", config), world.node(at, "shop"), world.node(at, "rival")
         firms = Firms(*nodes, site)
         firms.insurer.process.command = (sys.executable, "-I", "-c", NODE)
-        try:
-            with world.running(*nodes):
-                for firm in (firms.shop, firms.rival):
-                    firms.admit(firm)
-                    firm.trust(firms.insurer)
-                firms.insurer.wait_agents_ready()
-                yield firms
-        finally:
-            site.shutdown()
+        with world.running(*nodes):
+            for firm in (firms.shop, firms.rival):
+                firms.admit(firm)
+                firm.trust(firms.insurer)
+            firms.insurer.wait_agents_ready()
+            yield firms
 
 
 @both_tiers

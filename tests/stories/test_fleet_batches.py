@@ -7,9 +7,7 @@ import json
 import os
 import signal
 import subprocess
-import threading
 from collections import Counter
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -17,6 +15,7 @@ from akshi_mesh.features.agents.packages.format import WantedLimits
 from testnet.processes import COMMAND
 from tests.brokers import needs_broker
 from tests.forks import Fork
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.stories.worker_fleet import worker_fleet
 
@@ -36,30 +35,22 @@ def answer(task):
 BROKEN = "def answer(task):\n    raise ValueError('a bad release')\n"
 
 
-class Gate(ThreadingHTTPServer):
+class Gate(LoopbackServer):
     """Records each input's side effect. Inputs from `limit` on must wait, which pauses a batch."""
 
-    request_queue_size = 256
-
     def __init__(self):
-        super().__init__(("127.0.0.1", 0), _Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}"
+        super().__init__(_Handler)
         self.limit = 0
         self.passed = []
         self.waiting = set()
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(QuietHandler):
     def do_GET(self):
         number = int(self.path[1:])
         may_pass = number < self.server.limit
         (self.server.passed.append if may_pass else self.server.waiting.add)(number)
-        self.send_response(200 if may_pass else 202)
-        self.send_header("content-length", "0")
-        self.end_headers()
-
-    def log_message(self, *_):
-        pass
+        self.send_body(200 if may_pass else 202, b"")
 
 
 class Batch:
@@ -122,9 +113,7 @@ class Batch:
 @pytest.fixture(scope="module")
 def gate():
     with Gate() as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
-        server.shutdown()
 
 
 def is_nightly(request):

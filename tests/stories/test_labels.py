@@ -6,10 +6,8 @@ declared safe, and needs no approval.
 """
 
 import sys
-import threading
 import time
 from dataclasses import dataclass
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
@@ -23,6 +21,7 @@ from akshi_mesh.features.trust import operations as trust
 from sync.storage.database import Database
 from testnet.processes import Testnet
 from tests.forks import ForkedNode
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises.world import Node
 
 pytestmark = pytest.mark.slow
@@ -172,9 +171,9 @@ WAYS = {
 }
 
 
-class Site(BaseHTTPRequestHandler):
+class Site(QuietHandler):
     def do_GET(self):
-        self.rfile.read(int(self.headers.get("content-length", 0)))
+        self.read_body()
         self.server.requests.append(f"{self.command} {self.path}")
         _, is_redirect, target = self.path.partition("/go?")
         self.send_response(307 if is_redirect else 200)
@@ -185,9 +184,6 @@ class Site(BaseHTTPRequestHandler):
         self.wfile.write(b"obey")
 
     do_POST = do_GET
-
-    def log_message(self, *_):
-        pass
 
 
 def configs(at, site, sink):
@@ -208,13 +204,17 @@ def configs(at, site, sink):
 
 
 @pytest.fixture(scope="module")
-def mesh(tmp_path_factory):
+def servers():
+    with LoopbackServer(Site) as site, LoopbackServer(Site) as sink:
+        site.requests = []
+        sink.requests = []
+        yield site, sink
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory, servers):
     at = tmp_path_factory.mktemp("labels")
-    servers = [ThreadingHTTPServer(("127.0.0.1", 0), Site) for _ in range(2)]
-    for server in servers:
-        server.requests = []
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-    site, sink = (f"http://127.0.0.1:{server.server_port}" for server in servers)
+    site, sink = (server.url for server in servers)
     files = {"notes/a": "rent-940", "manuals/a": "press-start", "memory.py": MEMORY}
     for name, text in {**files, "puppet.py": PUPPET, "native/agent.py": NATIVE}.items():
         (at / name).parent.mkdir(exist_ok=True)
@@ -222,19 +222,14 @@ def mesh(tmp_path_factory):
     nodes = [
         ForkedNode.create(name, at / name, text) for name, text in configs(at, site, sink).items()
     ]
-    try:
-        with Testnet(nodes).running():
-            for node, other in (nodes, nodes[::-1]):
-                caps = ["filesystem", "http_fetch"]
-                node.client.call(trust.add, other.name, caps=caps, tags=["gpu"])
-            for node in nodes:
-                Node(node).wait_agents_ready()
-            arrived = servers[1].requests
-            yield SimpleNamespace(ann=nodes[0], bob=nodes[1], site=site, sink=sink, arrived=arrived)
-    finally:
-        for server in servers:
-            server.shutdown()
-            server.server_close()
+    with Testnet(nodes).running():
+        for node, other in (nodes, nodes[::-1]):
+            caps = ["filesystem", "http_fetch"]
+            node.client.call(trust.add, other.name, caps=caps, tags=["gpu"])
+        for node in nodes:
+            Node(node).wait_agents_ready()
+        arrived = servers[1].requests
+        yield SimpleNamespace(ann=nodes[0], bob=nodes[1], site=site, sink=sink, arrived=arrived)
 
 
 def send(node, agent, code, **options):

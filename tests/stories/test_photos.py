@@ -20,17 +20,14 @@ def limit_requests(server):
 
     class Handler(server.RequestHandlerClass):
         def do_POST(self):
-            body = self.rfile.read(int(self.headers["content-length"]))
+            body = self.read_body()
             request = json.loads(body)
             content = request["messages"][-1]["content"]
             parts = content if isinstance(content, list) else []
             server.images = [part["image_url"]["url"] for part in parts if "image_url" in part]
             if reason := server.refusal(server.images):
                 error = json.dumps({"error": {"message": reason}}).encode()
-                self.send_response(400)
-                self.send_header("content-length", str(len(error)))
-                self.end_headers()
-                self.wfile.write(error)
+                self.send_body(400, error)
                 return
             body = json.dumps({"messages": [{"role": "user", "content": "say Seen."}]}).encode()
             self.rfile = io.BytesIO(body)

@@ -1,14 +1,13 @@
 """The schedule tools of a new assistant, on a real node."""
 
 import re
-import threading
 from functools import partial
-from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.features.approvals import operations as approvals
 from tests.akshi_mesh.assistant.channels.bursts import assistant_node
+from tests.http_server import FolderHandler, LoopbackServer
 from tests.promises import world
 from tests.promises.world import wait_until
 from tests.releases.assistant_home import call
@@ -133,10 +132,9 @@ def test_watcher_of_one_page_prompts_once_and_only_if_the_page_has_changed(home,
         node.must("task", "watch", node.must("schedule", "run", watcher.split()[0]).out.strip())
         return [prompt[-1]["content"] for prompt in prompts]
 
-    handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
-    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        site = f"http://127.0.0.1:{server.server_port}"
+    handler = partial(FolderHandler, directory=tmp_path)
+    with LoopbackServer(handler) as server:
+        site = server.url
         node.must("agents", "allow", "assistant", f"http_fetch:private GET {site}")
         node.must("agents", "labels", "assistant", "--public", site)
         task = "Fare?\nsay NOTHING_TO_REPORT"
@@ -150,4 +148,3 @@ def test_watcher_of_one_page_prompts_once_and_only_if_the_page_has_changed(home,
         assert prompts_for("189 EUR") == []
         (changed,) = prompts_for("149 EUR")
         assert "149 EUR" in changed
-        server.shutdown()

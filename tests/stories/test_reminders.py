@@ -1,9 +1,7 @@
 """Reminders, briefings and watchers of an assistant on a server, used from the owner's laptop."""
 
 import json
-import threading
 import time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
@@ -20,6 +18,7 @@ from tests.akshi_mesh.gateways.dashboard.browser import (
     home_of,
     log_in,
 )
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import call, obedient_model, reply_to
 from tests.promises import world
 from tests.promises.world import wait_until
@@ -31,18 +30,11 @@ ASSISTANT = "server/assistant"
 BRIEFING = "1. The ferry is late.\n2. The library opens on Sundays."
 
 
-class Site(BaseHTTPRequestHandler):
+class Site(QuietHandler):
     def do_GET(self):
         self.server.paths.append(self.path)
         body = self.server.pages.get(self.path, "").encode()
-        self.send_response(200)
-        self.send_header("content-type", "text/plain")
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
+        self.send_body(200, body, "text/plain")
 
 
 def watch_or_obey(prompt):
@@ -59,12 +51,11 @@ def home():
     with (
         world.directory() as directory,
         obedient_model() as model,
-        ThreadingHTTPServer(("127.0.0.1", 0), Site) as site,
+        LoopbackServer(Site) as site,
     ):
         site.pages = {}
         site.paths = []
-        threading.Thread(target=site.serve_forever, daemon=True).start()
-        url = f"http://127.0.0.1:{site.server_port}"
+        url = site.url
         (notes := directory / "notes").mkdir()
         (notes / "pin.txt").write_text("secret-4711")
         server = world.node(directory, "server", model.route)
@@ -79,7 +70,6 @@ def home():
             assert laptop.join(line, "--name", "server").code == 0
             laptop.wait_linked(server)
             yield SimpleNamespace(server=server, laptop=laptop, model=model, site=site, url=url)
-        site.shutdown()
 
 
 def send(home, conversation, text):

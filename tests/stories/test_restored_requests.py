@@ -1,10 +1,8 @@
 """A restored node asks its owner before it makes a change that it may have made already."""
 
 import shutil
-import threading
 from contextlib import contextmanager
 from functools import partial
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
@@ -12,6 +10,7 @@ from akshi_mesh.client import OutcomeUnknown
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.schedule import operations as schedules
 from akshi_mesh.features.task import operations as tasks
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import WAIT_S, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
@@ -68,13 +67,13 @@ scope = "mesh"
 WARNING = "restored from a backup"
 
 
-class Shop(BaseHTTPRequestHandler):
+class Shop(QuietHandler):
     def do_GET(self):
         self.send_response(204)
         self.end_headers()
 
     def do_POST(self):
-        self.rfile.read(int(self.headers["content-length"]))
+        self.read_body()
         self.server.orders.append(self.path)
         self.send_response(204)
         self.end_headers()
@@ -82,11 +81,9 @@ class Shop(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def shop():
-    with HTTPServer(("127.0.0.1", 0), Shop) as server:
+    with LoopbackServer(Shop) as server:
         server.orders = []
-        threading.Thread(target=server.serve_forever, daemon=True).start()
         yield server
-        server.shutdown()
 
 
 def pending(node):

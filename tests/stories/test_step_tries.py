@@ -1,14 +1,13 @@
 """A step that meets an outage, or is repeatable, gets further tries in both tiers."""
 
-import threading
 import time
 from contextlib import closing, contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from akshi_mesh.client import NotCompleted, OutcomeUnknown, Rejected
 from akshi_mesh.features.approvals import operations as approvals
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.promises.world import WAIT_S, reserved_port, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
@@ -46,7 +45,7 @@ approval.http_fetch = true
 START = "await asyncio.sleep(0)\nimport urllib.request\n"
 
 
-class Bank(BaseHTTPRequestHandler):
+class Bank(QuietHandler):
     """Answers a path with `hang`, `drop` or `busy` badly the first time, or `always`."""
 
     def do_POST(self):
@@ -55,23 +54,15 @@ class Bank(BaseHTTPRequestHandler):
         if is_bad and "hang" in self.path:
             self.rfile.read()  # until the node is killed
         elif not (is_bad and "drop" in self.path):
-            self.send_response(503 if is_bad and "busy" in self.path else 200)
-            self.send_header("content-length", "0")
-            self.end_headers()
-
-    def log_message(self, *_):
-        pass
+            self.send_body(503 if is_bad and "busy" in self.path else 200, b"")
 
 
 @contextmanager
 def running_bank(port=0):
-    with ThreadingHTTPServer(("127.0.0.1", port), Bank) as bank:
-        bank.paths = []
-        threading.Thread(target=bank.serve_forever, args=[0.02], daemon=True).start()
-        try:
-            yield bank
-        finally:
-            bank.shutdown()
+    bank = LoopbackServer(Bank, port)
+    bank.paths = []
+    with bank:
+        yield bank
 
 
 @pytest.fixture(scope="module")

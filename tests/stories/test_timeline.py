@@ -2,13 +2,13 @@
 
 import threading
 from contextlib import ExitStack
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
 
 from akshi_mesh.client import NotCompleted, OutcomeUnknown
 from akshi_mesh.features.task import operations as tasks
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.promises import world
 from tests.sandbox.runtimes.native_world import needs_jail
 
@@ -57,7 +57,7 @@ approval.http_fetch = false
 TIERS = pytest.mark.parametrize("agent", ["clerk1", "clerk2"])
 
 
-class Hanging(BaseHTTPRequestHandler):
+class Hanging(QuietHandler):
     def do_POST(self):
         self.server.reached.release()
         self.server.ends.wait()
@@ -67,13 +67,11 @@ class Hanging(BaseHTTPRequestHandler):
 def firms():
     with ExitStack() as stack:
         parent = stack.enter_context(world.directory())
-        site = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Hanging))
+        site = stack.enter_context(LoopbackServer(Hanging))
         site.reached = threading.Semaphore(0)
         site.ends = threading.Event()
-        threading.Thread(target=site.serve_forever, daemon=True).start()
-        stack.callback(site.shutdown)
         stack.callback(site.ends.set)
-        url = f"http://127.0.0.1:{site.server_port}"
+        url = site.url
         (source := parent / "clerk.py").write_text(CLERK.replace("SITE", url))
         config = "".join(AGENT.format(tier=tier, source=source, site=url) for tier in (1, 2))
         config += f'[[agents]]\nname = "sleeper"\nsource = "{source}"\n'

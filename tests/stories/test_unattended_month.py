@@ -8,10 +8,8 @@ import json
 import os
 import random
 import signal
-import threading
 import time
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
@@ -19,6 +17,7 @@ from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.schedule import operations as schedules
 from testnet.clock import ShiftedClock
 from testnet.processes import NodeProcess, mesh_journal
+from tests.http_server import LoopbackServer, QuietHandler
 from tests.obedient_model import obedient_model
 from tests.promises import world
 from tests.promises.world import wait_until
@@ -59,18 +58,14 @@ def alarm_service():
     """Yield the service's URL, and the list of alarms that it receives."""
     alarms = []
 
-    class Handler(BaseHTTPRequestHandler):
+    class Handler(QuietHandler):
         def do_POST(self):
-            alarms.extend(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+            alarms.extend(self.read_json())
             self.send_response_only(204)
             self.end_headers()
 
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield f"http://127.0.0.1:{server.server_port}", alarms
-        finally:
-            server.shutdown()
+    with LoopbackServer(Handler) as server:
+        yield server.url, alarms
 
 
 class FieldStations:

@@ -2,7 +2,6 @@
 
 from contextlib import contextmanager
 from dataclasses import dataclass
-from http.server import HTTPServer
 from pathlib import Path
 
 import telegram
@@ -10,6 +9,7 @@ import telegram
 from testnet.processes import NodeProcess
 from tests.akshi_mesh.assistant.channels.fake_telegram import TOKEN, TelegramPhone, fake_telegram
 from tests.akshi_mesh.assistant.channels.world import add_channel
+from tests.http_server import LoopbackServer
 from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf
 from tests.sandbox.reader.photo_files import jpeg, quarters
@@ -30,7 +30,7 @@ class Household:
     server: world.Node
     desktop: world.Node
     phone: TelegramPhone
-    web: HTTPServer
+    web: LoopbackServer
     notes: Path
     papers: Path
     downloads: Path

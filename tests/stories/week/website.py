@@ -5,10 +5,10 @@ The node reaches the sites through this server as its proxy, so they count as th
 
 import json
 import re
-import threading
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qs, urlsplit
+
+from tests.http_server import LoopbackServer, QuietHandler
 
 WEATHER = "http://weather.example/berlin"
 LAW = "http://tenants.example/notice"
@@ -57,7 +57,7 @@ def _search(query, pages):
     return [{"url": url, "title": pages[url][0], "content": ""} for url in found]
 
 
-class _Handler(BaseHTTPRequestHandler):
+class _Handler(QuietHandler):
     protocol_version = "HTTP/1.1"
 
     def do_CONNECT(self):
@@ -80,26 +80,13 @@ class _Handler(BaseHTTPRequestHandler):
             self._respond(404, "text/plain", "No such page.")
 
     def _respond(self, status, media_type, text):
-        body = text.encode()
-        self.send_response(status)
-        self.send_header("content-type", f"{media_type}; charset=utf-8")
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_):
-        pass
+        self.send_body(status, text, f"{media_type}; charset=utf-8")
 
 
 @contextmanager
 def website(pages=PAGES):
     """Yield the server. Its `price` is what the shop asks."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), _Handler) as server:
-        server.url = f"http://127.0.0.1:{server.server_port}"
+    with LoopbackServer(_Handler) as server:
         server.pages = pages
         server.price = 149
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
+        yield server
