@@ -20,6 +20,18 @@ RELEASE = re.compile(
     r" (0\.[1-9]\d*)(?:\.\d+)?(?![.,]\d|[\w%]| (?:%|×|[mµ]?s|seconds|[kKMG]i?B|to)(?!\w))",
     re.IGNORECASE,
 )
+# The only files under tests/ that may name the standard library's HTTP servers and handlers.
+OWN_HTTP_SERVERS = {
+    "http_server.py",
+    "akshi_mesh/authoring/test_libraries.py",  # could use `LoopbackServer`
+    "akshi_mesh/authoring/test_trial_start.py",  # a program in a jail
+    "akshi_mesh/features/agents/everyday.py",  # an agent that must fail to listen
+    "akshi_mesh/features/consumers/test_real_consumers.py",  # binds long before it listens
+    "closed_web.py",  # all addresses of a network namespace
+    "howto/model.py",  # the model that the guides run against
+    "sandbox/microvm/test_guests.py",  # a program in a guest
+    "stories/test_prefetched_batches.py",  # could use `LoopbackServer`
+}
 
 
 def _statements(node: ast.AST) -> Iterator[ast.AST]:
@@ -96,6 +108,17 @@ def test_no_module_imports_a_test_file() -> None:
         if re.search(r"\btest_", " ".join(imports.findall(path.read_text())))
     ]
     assert importers == []
+
+
+def test_tests_share_one_http_server() -> None:
+    """Use `LoopbackServer` and `QuietHandler` from tests/http_server.py."""
+    standard = re.compile(r"HTTP(?:Server|SServer|RequestHandler)\b")
+    users = {
+        str(path.relative_to(ROOT / "tests"))
+        for path in SOURCES
+        if path.is_relative_to(ROOT / "tests") and standard.search(path.read_text())
+    }
+    assert users == OWN_HTTP_SERVERS
 
 
 def test_adr_numbers_are_unique() -> None:
