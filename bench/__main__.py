@@ -33,10 +33,13 @@ from bench import (
     fleet,
     journals,
     libraries,
+    lifecycles,
     mail_restart,
     mailboxes,
+    mcp_calls,
     old_journals,
     orders,
+    page_ratios,
     pools,
     postgres,
     previous_release,
@@ -131,6 +134,9 @@ def _long_promises(options: argparse.Namespace, arena: Arena) -> Sequence[Promis
         # These come last, because their servers keep running and would disturb the others.
         *orders.promises(arena, options.long, options.rounds),
         *task_cost.promises(arena, options.long, options.rounds),
+        *lifecycles.promises(arena, options.long, options.rounds),
+        *mcp_calls.promises(arena, options.long, options.rounds),
+        *page_ratios.promises(arena, options.long, options.rounds),
     )
 
 

@@ -49,19 +49,25 @@ class BatchCost(NamedTuple):
     peak_mb: float
 
 
+def agent_entries(folder: Path, agents: Mapping[str, str]) -> str:
+    """Copy some of `bench/agents` into `folder`, and return their entries of runtime.toml.
+
+    `agents` has each agent's name, and the lines that follow its `source`.
+    """
+    entries = ""
+    for agent, settings in agents.items():
+        (folder / agent).mkdir()
+        source = shutil.copy(AGENTS / f"{agent}.py", folder / agent)
+        entries += f'[[agents]]\nname = "{agent}"\nsource = "{source}"\n{settings}'
+    return entries
+
+
 @contextmanager
 def running_pool(
     folder: Path, agents: Mapping[str, str], command: Sequence[str] = COMMAND
 ) -> Iterator[list[NodeProcess]]:
-    """Yield a sender, followed by the members of its pool `@workers`.
-
-    `agents` has each agent's name, and the lines of runtime.toml that follow its `source`.
-    """
-    config = ""
-    for agent, settings in agents.items():
-        (folder / agent).mkdir()
-        source = shutil.copy(AGENTS / f"{agent}.py", folder / agent)
-        config += f'[[agents]]\nname = "{agent}"\nsource = "{source}"\n{settings}'
+    """Yield a sender, followed by the members of its pool `@workers`, which host `agents`."""
+    config = agent_entries(folder, agents)
     sender = NodeProcess.create("sender", folder / "sender", "")
     workers = [NodeProcess.create(name, folder / name, config) for name in WORKERS]
     for node in (sender, *workers):

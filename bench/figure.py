@@ -73,6 +73,11 @@ class Promise:
         }
 
 
+def without_target(key: str, measure: Callable[[], Sample], rounds: int) -> Promise:
+    """Return an informational benchmark in ms, which reports the median of `rounds` samples."""
+    return Promise(key, "ms", NO_GOAL, NO_GOAL, measure).as_median(rounds)
+
+
 def median_of(runs: Callable[[], Sequence[tuple[object, object]]], cost: str) -> Sample:
     """Return the median ratio of the attribute `cost`, over pairs of a result and its baseline."""
     samples = [Sample(*(getattr(costs, cost) for costs in pair)) for pair in runs()]

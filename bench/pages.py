@@ -81,20 +81,20 @@ class PageCost:
     open_percent: float
 
 
-def fill(node: NodeProcess) -> None:
-    """Populate a new home with many tasks, approvals, audit records and journal entries."""
+def fill(node: NodeProcess, share: float = 1) -> None:
+    """Populate a new home with `share` of the tasks, approvals, audit records and entries."""
     # Run the node before adding entries, or it would spend minutes indexing them.
     trio.run(_send_tasks, node)
     database = Database.open(str(node.home.database_path), schemas=(*APPROVALS, *AUDIT))
     audit = AuditLog(database, draw=secrets.token_bytes, wall_ms=lambda: 0)
     with database.transaction():
-        for number in range(APPROVED):
+        for number in range(round(APPROVED * share)):
             ApprovalStore(database).save(_approval(number))
-        _copy_tasks(database)
-        for number in range(RECORDS):
+        _copy_tasks(database, round(COPIES * share))
+        for number in range(round(RECORDS * share)):
             audit.record(some_record(number))
     database.close()
-    write_entries(node, ENTRIES, "buy milk")
+    write_entries(node, round(ENTRIES * share), "buy milk")
 
 
 def _approval(number: int) -> Approval:
@@ -135,14 +135,14 @@ async def _send_tasks(node: NodeProcess) -> None:
             await driver.run_one()
 
 
-def _copy_tasks(database: Database) -> None:
+def _copy_tasks(database: Database, copies: int) -> None:
     """Duplicate the stored task rows with new IDs, which is faster than running more tasks."""
     own = {"number": "NULL", "id": "randomblob(32)", "message_key": "randomblob(32)"}
     own["message_id"] = "lower(hex(randomblob(16)))"
     for table in ("tasks_sent", "tasks_received"):
         names = [row[0] for row in database.rows(f"SELECT name FROM pragma_table_info('{table}')")]
         copied = ", ".join(own.get(name, name) for name in names)
-        for _ in range(COPIES - 1):
+        for _ in range(copies - 1):
             database.execute(
                 f"INSERT INTO {table} SELECT {copied} FROM {table} LIMIT {TASKS // COPIES}"
             )

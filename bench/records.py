@@ -63,7 +63,7 @@ def promises(scale: float, rounds: int) -> list[Promise]:
     ]
 
 
-def _orders(count: int) -> Orders:
+def work_orders(count: int) -> Orders:
     workload = Workload(seed=1)
     draw = random.Random(1)
     return {
@@ -114,7 +114,7 @@ def _update_ms(node: NodeProcess, ids: Iterable[str]) -> float:
 
 
 def _ours(count: int) -> _SyncCosts:
-    orders = _orders(count)
+    orders = work_orders(count)
     with temporary_directory() as path, running_node(path, "laptop") as laptop:
         with running_node(path, "office") as office:
             last = office.client.records(JOURNAL).update_many(orders, atomic=False)[-1]
@@ -130,13 +130,13 @@ def _ours(count: int) -> _SyncCosts:
 
 def _couchdb(count: int) -> _SyncCosts:
     with temporary_directory() as path:
-        (path / "orders.json").write_text(json.dumps(_orders(count)))
+        (path / "orders.json").write_text(json.dumps(work_orders(count)))
         return _SyncCosts(**run_isolated("bench.peers.with_couchdb", conda_program(COUCHDB), path))
 
 
 def _at_size(count: int) -> _SizeCosts:
     """Return the costs of a node that has stored and listed `count` records."""
-    orders = _orders(count)
+    orders = work_orders(count)
     ids = list(orders)[:: max(1, count // UPDATES)]
     with temporary_directory() as path, running_node(path, "office") as node:
         records = node.client.records(JOURNAL)
