@@ -46,6 +46,7 @@ def _node(share: float) -> Iterator[tuple[NodeProcess, pages.Browser]]:
         with Testnet([node]).running():
             api = node.client
             api.records(JOURNAL).update_many(work_orders(round(RECORDS * share)), atomic=False)
+            api.ask("self/lifecycle", "plain")  # The first start may compile the Python runtime.
             waiting = max(1, round(WAITING * share))
             for number in range(waiting):
                 api.send("self/lifecycle", f"decide {number}")
