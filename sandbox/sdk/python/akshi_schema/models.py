@@ -1,6 +1,15 @@
 """Validate, serialize and describe the models and dataclasses of pydantic 2.
 
-Inside a shape's schema, a model is only its `Title`. `published` and `inlined` fill in the rest.
+The rest of `akshi_schema` converts plain types itself, and leaves a model to pydantic, so that the
+model's own validators, aliases and serializers apply. This module does that in three parts:
+
+- Whole values: `read` and `write` convert a task's input or result, or a whole record.
+- Single fields: a record's update gives only some fields, but pydantic validates whole models.
+  `FieldType` converts one field by its type, `PartialModel` runs the model's validators on the
+  given fields, and `set_fields` finds the fields of an instance that an update must store.
+- Schemas: inside a shape's schema, a model is only its `Title`. `published` fills in the rest for
+  callers, and `inlined` for code that needs a field's type without following references.
+
 This module imports pydantic, so import it only after `is_model` has found a model.
 """
 
@@ -168,6 +177,9 @@ class PartialModel:
     """
 
     def __init__(self, kind: Any) -> None:
+        # Pydantic compiles a model to nested schemas, with a layer for each model validator around
+        # the fields. This rebuilds the fields as a TypedDict in which all are optional (`_bare`),
+        # and wraps that in the "before" validators again (`_prepared`).
         core = core_of(kind)
         layers = core.layers()
         fields = {}
@@ -228,6 +240,7 @@ def set_fields(model: Any) -> Json:
         value = getattr(model, name, None)
         if name in names and is_secret(value):
             raise Mismatch((name, MASKED))
+        # Pydantic does not notice `order.tags.append(…)`, so compare with a new default.
         if name not in names and _is_mutable(value):
             default = field.get_default(call_default_factory=True, validated_data=vars(model))
             if _is_edited(value, default):
@@ -308,6 +321,7 @@ def published(schema: Json, *, is_output: bool) -> Json:
             return list(map(filled, node)) if isinstance(node, list) else node
         if kind := model_in(node):
             own, needed = _schema(kind, mode=mode)
+            # Two models can have different definitions with one name, which then needs a prefix.
             if any(definitions.get(name, member) != member for name, member in needed.items()):
                 own, needed = _schema(kind, f"model{len(definitions)}.", mode=mode)
             definitions.update(needed)

@@ -32,24 +32,32 @@ def condition_for(field: RecordField, given: Any, encoded: Any, *, is_validated:
     `is_validated` says that the records were stored with `store_validated`.
     """
     typed = field.typed(encoded)
-    wanted = [given, typed]
+    # The node may decide only if every record that matches has the same JSON in this field.
     is_for_node = has_one_form(typed) and not field.has_serializer
     is_converted_text = isinstance(given, str) and given != encoded
     if is_converted_text and field.accepts(given) and is_same(field.read(given), given):
         is_for_node = False  # in an `int | str` field, a form stores "7" as 7, but an instance not
+
+    wanted = [given, typed]
     if field.is_transformed:
+        # A validator changes the value, as `str.lower` does. Unless writes stored its results,
+        # records that show the same value can differ in their JSON.
         is_for_node &= is_validated
-        # The caller may mean the value that `get` shows, or the input of a write. If validating
-        # twice changes it twice, the two are different records, and only the first is right.
+        # The caller may mean the value that `get` shows, or the input of a write. For `str.lower`,
+        # both can match. But if validating twice changes a value twice, as doubling it does, the
+        # two are different records, and only the first is right. Then no stored value may match.
         parsed = field.parsed(given)
         if has_one_form(typed) and not _is_stable(field, field.read, parsed):
             return Condition([given, parsed], [], is_for_node=False)
         if _is_stable(field, field.validate_json, encoded):
-            wanted.append(field.validate_json(encoded))
+            validated = field.validate_json(encoded)
+            wanted.append(validated)
             if is_for_node:
-                encoded = field.dump(wanted[-1])
+                encoded = field.dump(validated)
         elif has_one_form(typed):
             return Condition(wanted, [], is_for_node=False)
+
+    # A record without the field shows the default, which the node does not know.
     return Condition(wanted, [encoded], is_for_node and not field.may_be_default(encoded))
 
 
