@@ -146,7 +146,7 @@ class AgentSpec:
     wasm_path: str  # empty if there is a `source`
     capabilities: frozenset[Capability] = field(default_factory=frozenset)
     #: Agents to call, as `self/AGENT`, `NAME/AGENT`, `did:key:…/AGENT`, or `@TAG/AGENT` for [a
-    #: pool](../howto/fleet.md). `*` in `AGENT` is a wildcard.
+    #: pool](../howto/sites.md#run-a-fleet). `*` in `AGENT` is a wildcard.
     peers_allowed: tuple[str, ...] = ()
     #: Directories to read. Each appears under its last component, which must be unique:
     #: `"/srv/notes"` is `/notes`.
@@ -183,8 +183,8 @@ class AgentSpec:
     rates: Mapping[Capability, Rate] = field(default_factory=dict)
     spend: SpendPolicy | None = None
     mcp_servers: tuple[McpServerSpec, ...] = ()
-    #: Instead of `wasm_path`: [a Python file](../howto/python-agents.md), or a directory with
-    #: `agent.py` and its libraries.
+    #: Instead of `wasm_path`: [a Python file](../howto/agents.md), or a directory with `agent.py`
+    #: and its libraries.
     source: str = ""
     #: The [sandbox](../explanation/sandbox.md#which-tier): WebAssembly, a jail or a microVM. Tier 3
     #: has the keys of tier 2, but needs a `command` and cannot have a `workspace`.
@@ -193,8 +193,8 @@ class AgentSpec:
     #: looked up in its `.venv/bin`, `venv/bin` and `node_modules/.bin`, then in `/usr/local/bin`,
     #: `/usr/bin` and `/bin`.
     command: tuple[str, ...] = ()
-    #: The port inside the jail, if `command` is [an A2A
-    #: server](native-agents.md#project-detection). Default: none
+    #: The port inside the jail, if `command` is [an A2A server](libraries.md#project-detection).
+    #: Default: none
     a2a_port: int = 0
     #: Marks `command` as a [coding agent](../spec/acp.md). Needs `workspace`.
     protocol: Literal["acp"] | None = field(default=None, metadata=HASHED_IF_SET)
@@ -205,7 +205,7 @@ class AgentSpec:
     #: `AKSHI_` and `LD_` are rejected. Default: none
     environment: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
     #: With `workspace`, up to {PATHS_MAX} more paths to read and execute, such as [a
-    #: toolchain](coding-agents.md#toolchains).
+    #: toolchain](assistant.md#toolchains).
     read: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET)
     #: With `workspace`, up to {PATHS_MAX} [git-ignored files that each clone
     #: gets](../spec/acp.md#copied-files).
@@ -228,24 +228,26 @@ class AgentSpec:
     hide_thoughts: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     #: Instead of `wasm_path`: an agent that is upgraded with the node, without approval:
     #: [`"assistant"`](../howto/assistant.md),
-    #: [`"research"`](../howto/assistant-tools.md#let-it-research-on-the-web),
-    #: [`"python"`](chat.md#the-python-tool) or [`"documents"`](documents.md).
+    #: [`"research"`](../howto/assistant.md#research-on-the-web),
+    #: [`"python"`](assistant.md#the-python-tool) or
+    #: [`"documents"`](assistant.md#the-documents-agent).
     builtin: str = field(default="", metadata=HASHED_IF_SET)
     #: The system prompt, up to {INSTRUCTIONS_CHARS_MAX} characters. Default: a helpful assistant
     instructions: str = field(default="", metadata=HASHED_IF_SET)
     #: The route to use. The research agent has it too. Default: the default route
     model: str = field(default="", metadata=HASHED_IF_SET)
     #: `"local"` or an IANA name, for the dates that the model sees. It enables the [schedule
-    #: tools](../howto/reminders.md), also in another agent with `inference`. `""` turns both off.
+    #: tools](../howto/assistant.md#get-reminders-briefings-and-alerts), also in another agent with
+    #: `inference`. `""` turns both off.
     timezone: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)
-    #: [Summarize old turns](chat.md#summaries).
+    #: [Summarize old turns](../spec/assistant.md#summaries).
     summarize: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     #: Report each tool call to the sender.
     show_steps: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     #: With `false`, a task stops at 200,000 paid tokens or 250 turns. The budget applies either
     #: way.
     long_jobs: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
-    #: Give the model [tools for what the agent was granted](../howto/assistant-tools.md).
+    #: Give the model [tools for what the agent was granted](../howto/assistant.md).
     grant_tools: bool = field(default=False, metadata=HASHED_IF_SET, kw_only=True)
     #: [Remember facts across
     #: conversations](../howto/assistant.md#remember-facts-across-conversations). Needs labels and
@@ -275,12 +277,13 @@ class AgentSpec:
     world: Literal["web"] | None = field(default=None, metadata=HASHED_IF_SET, kw_only=True)
     #: For the research agent: the URL of a SearXNG instance, `"brave"` or `"brave:URL"`.
     search: str = field(default="", metadata=HASHED_IF_SET, kw_only=True)
-    #: Up to 64 [Agent Skills](../howto/assistant-tools.md#add-skills), as `"NAME@sha256:HASH"`.
-    #: `agents skills` writes them.
+    #: Up to 64 [Agent Skills](../howto/assistant.md#add-skills), as `"NAME@sha256:HASH"`. `agents
+    #: skills` writes them.
     pinned_skills: tuple[SkillPin, ...] = field(default=(), metadata=HASHED_IF_SET, kw_only=True)
     #: Tables that `agents allow` writes, with an `agent` and the `description` that
-    #: [`ask_agent`](../howto/delegation.md) shows the model. `documents = true` marks [your
-    #: documents agent](../spec/labels.md#the-owners-documents-agents).
+    #: [`ask_agent`](../howto/assistant.md#use-agents-on-your-other-devices) shows the model.
+    #: `documents = true` marks [your documents
+    #: agent](../spec/labels.md#the-owners-documents-agents).
     peer_descriptions: tuple[PeerDescription, ...] = field(
         default=(), metadata=NOT_HASHED, kw_only=True
     )
@@ -291,15 +294,16 @@ class AgentSpec:
     #: `description`, `id`, and 8 `tags` and `examples` each. Default: from its server's card
     skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)
     #: [A table](#agentslabels), or `false` for none. Default: [on with
-    #: `inference`](approvals.md#which-agents-have-labels)
+    #: `inference`](operation.md#which-agents-have-labels)
     labels: LabelRules | None = field(default=None, metadata=HASHED_IF_SET)
     #: For a node where nobody may answer: approval requests time out after 5 minutes, and labels
     #: come with the first private source. A deployment writes `true`.
     deployed: bool = field(default=False, metadata=NOT_HASHED, kw_only=True)
-    #: One word, for users and [packages](../howto/deploy.md). It does not decide what runs.
+    #: One word, for users and [packages](../howto/sites.md#deploy-an-agent). It does not decide
+    #: what runs.
     version: str = field(default="", metadata=NOT_HASHED)
     has_workers: bool = field(default=False, metadata=NOT_HASHED)  # `workers` was set explicitly
-    #: Resources without which the agent is still [ready for pool tasks](fleets.md#readiness).
+    #: Resources without which the agent is still [ready for pool tasks](sites.md#readiness).
     optional: tuple[Need, ...] = field(default=(), metadata=NOT_HASHED)
     #: Extra WebAssembly features, whose advisories `doctor` then includes. `externref` needs
     #: `"gc"`.

@@ -110,7 +110,7 @@ class McpServerSpec:
     memory_mb: int = 512
     #: The most processes and threads, up to {PROCESSES_MAX}.
     processes: int = 64
-    #: [Overrides the issuer](capabilities/mcp.md#private-issuers) that the server advertises.
+    #: [Overrides the issuer](../spec/capabilities.md#oauth) that the server advertises.
     oauth_issuer: str | None = field(default=None, metadata=HASHED_IF_SET)
     # The variables with literal values, and those filled from the vault, with their secret names.
     env_values: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
@@ -118,7 +118,7 @@ class McpServerSpec:
     #: Which calls [need approval](capabilities/mcp.md#which-calls-need-approval).
     ask: Ask = field(default="risk", metadata=HASHED_IF_SET)
     #: For labels, [what a networked or remote server can
-    #: access](approvals.md#labels-and-mcp-servers).
+    #: access](operation.md#labels-and-mcp-servers).
     world: World = field(default="both", metadata=HASHED_IF_SET)
     # Whether each progress report restarts the timeout: true unless the owner configured one.
     renews_timeout: bool = field(default=True, metadata=NOT_HASHED)

@@ -16,7 +16,7 @@ _A_SIZE: Final = Fits(
 class AuditConfig:
     """[audit]: the size of the audit log."""
 
-    #: Above this size, the oldest [exported records are deleted](node.md#audit-retention).
+    #: Above this size, the oldest [exported records are deleted](operation.md#audit-retention).
     keep: Annotated[Keep | None, _A_SIZE] = None
 
 

@@ -13,10 +13,10 @@ FILES_QUOTA_MB_DEFAULT: Final = 50_000  # about 15,000 photos
 class BackupsConfig:
     """Limits on the copies, and their files, that this node holds for each other device."""
 
-    #: The space for each device's [sealed copies](../howto/backup-and-upgrade.md) on this node.
+    #: The space for each device's [sealed copies](../howto/operation.md#keep-automatic-copies) on
+    #: this node.
     quota_mb: Annotated[int, Between(0, 1_000_000_000)] = QUOTA_MB_DEFAULT
-    #: The additional space for [the files in them](files.md#files-in-sealed-copies), with their
-    #: lists.
+    #: The additional space for [the files in them](journals.md#files-in-backups), with their lists.
     files_quota_mb: Annotated[int, Between(0, 1_000_000_000)] = FILES_QUOTA_MB_DEFAULT
 
 

@@ -38,7 +38,8 @@ class ClientsConfig(ListenerConfig):
     #: Private addresses that may receive push notifications, as
     #: [endpoints](#agentspeers-agentsfilesystem-agentsendpoints).
     push: tuple[EndpointRule, ...] = ()
-    #: The agent whose [card](gateways.md#agent-cards-and-descriptions) is also served at the root.
+    #: The agent whose [card](connections.md#agent-cards-and-descriptions) is also served at the
+    #: root.
     card: Annotated[str | None, Fits(_is_agent, "an agent such as self/reader")] = None
 
 

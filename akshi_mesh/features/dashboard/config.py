@@ -40,7 +40,7 @@ class DashboardConfig(ListenerConfig):
     rate_limit_burst: Annotated[int, Between(10, 10_000)] = 50
     #: Instead of `host`, a reverse proxy that terminates TLS.
     public_url: Annotated[Url | None, Parsed(parse_public_url, PUBLIC_URL)] = None
-    #: With `public_url`, [a Unix socket](dashboard.md#shared-machines) to listen on instead of the
+    #: With `public_url`, [a Unix socket](assistant.md#shared-machines) to listen on instead of the
     #: port.
     socket: Annotated[str | None, Fits(re.compile("/.+").fullmatch, "an absolute path")] = None
 

@@ -8,8 +8,9 @@ from typing import Final
 class DeployConfig:
     """[deploy]: the rules for agents that other nodes deploy here."""
 
-    #: Enable [labels](#agentslabels) for every agent that is [deployed](../howto/deploy.md) here.
-    #: Existing agents get them with their next version.
+    #: Enable [labels](#agentslabels) for every agent that is
+    #: [deployed](../howto/sites.md#deploy-an-agent) here. Existing agents get them with their next
+    #: version.
     require_labels: bool = False
 
 

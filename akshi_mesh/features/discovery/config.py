@@ -8,8 +8,8 @@ from typing import Final
 class DiscoveryConfig:
     """[discovery]: how to find trusted peers whose address has changed."""
 
-    #: Announce this node with mDNS, and [find trusted peers](mesh.md#address-discovery) on the
-    #: local IPv4 network.
+    #: Announce this node with mDNS, and [find trusted peers](connections.md#address-discovery) on
+    #: the local IPv4 network.
     lan: bool = False
     #: Exchange [address records](../spec/addresses.md) through trusted peers.
     peers: bool = False

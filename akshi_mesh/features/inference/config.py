@@ -131,7 +131,7 @@ class RouteConfig:
     #: The price per million output tokens.
     price_out: Money | None = None
     #: The longest response, including reasoning. Default:
-    #: [automatic](capabilities/inference.md#output-token-limits)
+    #: [automatic](../spec/capabilities.md#output-token-limits)
     max_tokens: Annotated[int, Between(1, TOKENS_MAX)] | None = None
     #: The timeout for a complete response. Default: from `[router]`
     timeout_secs: Timeout | None = None
@@ -163,8 +163,8 @@ class RouteConfig:
     price_tiers: Annotated[
         tuple[PriceTier, ...], Length(0, TIERS_MAX), Distinct("above_tokens")
     ] = ()
-    #: With `false`, client requests are always translated, so [unknown fields](passed-requests.md)
-    #: never reach the provider.
+    #: With `false`, client requests are always translated, so [unknown
+    #: fields](../spec/passed-requests.md) never reach the provider.
     pass_through: bool = True
     #: Add cache markers for Claude.
     prompt_cache: bool = True
@@ -174,14 +174,15 @@ class RouteConfig:
     silence_secs: Timeout | None = None
     #: Marks an embedding model, which does not count when choosing the default route. The first one
     #: serves the model `vectors`, so it receives all text that [the documents
-    #: agent](documents.md#retrieval) indexes. Default: by name, if local
+    #: agent](../spec/assistant.md#retrieval) indexes. Default: by name, if local
     vectors: bool | None = None
     #: The context window reported to agents. It does not affect requests. Default: detected
     context_tokens: Annotated[int, Between(1, CONTEXT_TOKENS_MAX)] | None = None
     #: Whether agents are told that the model accepts images. Default: detected
     images: bool | None = None
-    #: The name or DID of [the peer that serves `model`](../howto/remote-models.md). The prices must
-    #: be at least the peer's.
+    #: The name or DID of [the peer that serves
+    #: `model`](../howto/models.md#use-a-model-on-another-device). The prices must be at least the
+    #: peer's.
     node: Model | None = None
     #: A key such as `lm-studio`, for a server on loopback. It is neither encrypted nor redacted.
     plain_key: PlainKey | None = None
@@ -465,14 +466,14 @@ class RouterConfig:
     default_route: str | None = None
     #: For routes that set [no timeout](#model-timeouts) of their own.
     timeout_secs: Timeout | None = None
-    #: The limit for each [API client](../howto/clients.md), and for each peer without its own
-    #: `--rate`.
+    #: The limit for each [API client](../howto/connections.md#give-a-program-a-token), and for each
+    #: peer without its own `--rate`.
     client_rate: Rate | None = None
     #: The models, as `[[router.routes]]` with the keys below.
     routes: Annotated[tuple[RouteConfig, ...], Length(0, ROUTES_MAX), Distinct("name")] = ()
     #: `[[router.follow]]` tables with a `name`, and a peer's DID as `node`. Each chat model that
-    #: [the peer shares](../howto/remote-models.md#use-all-of-a-devices-models) is the route
-    #: `NAME.MODEL`, unless `routes` has that name.
+    #: [the peer shares](../howto/models.md#use-all-of-a-devices-models) is the route `NAME.MODEL`,
+    #: unless `routes` has that name.
     follow: Annotated[tuple[FollowedPeer, ...], Length(0, FOLLOWED_MAX), Distinct("name")] = ()
     #: [The route for voice notes](#routertranscription).
     transcription: TranscriptionConfig | None = None

@@ -50,7 +50,8 @@ class ScheduleConfig:
     #: `conversation`, each message is announced unless this is `"never"`. Default: as `[notify]`
     #: says
     notify: Literal["failure", "always", "never"] | None = None
-    #: Deliver each result and failure [into this conversation](../howto/reminders.md).
+    #: Deliver each result and failure [into this
+    #: conversation](../howto/assistant.md#get-reminders-briefings-and-alerts).
     conversation: Annotated[str | None, Length(1, NAME_CHARACTERS_MAX)] = None
     #: With `conversation`, show each run the last delivered result, and deliver only news.
     watch: bool = False

@@ -1,6 +1,6 @@
 """Decide who gets whole files from a documents agent, and which agents to ask for them.
 
-See "Whole files" in docs/reference/documents.md.
+See "Whole files" in docs/spec/assistant.md.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Find and attach whole files for the owner's devices. See docs/reference/documents.md."""
+"""Find and attach whole files for the owner's devices. See docs/spec/assistant.md."""
 
 from itertools import chain
 from typing import Literal, NamedTuple

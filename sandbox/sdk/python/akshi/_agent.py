@@ -43,7 +43,7 @@ def typed[**Parameters, ResultT](
     input and the result. Tests can still call the function directly.
 
     Raises:
-        TypeError: A type is not supported. See docs/reference/typed-agents.md.
+        TypeError: A type is not supported. See docs/reference/agents.md.
     """
     from akshi_schema.typed_agent import TypedSignature
 

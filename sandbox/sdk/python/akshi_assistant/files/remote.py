@@ -1,4 +1,4 @@
-"""Ask a documents agent to find or attach files. See docs/reference/documents.md.
+"""Ask a documents agent to find or attach files. See docs/spec/assistant.md.
 
 The model sees such a file as `ADDRESS:PATH`.
 """
