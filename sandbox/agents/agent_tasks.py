@@ -17,11 +17,9 @@ journal. A task keeps it until its outcome is committed, so that the next task s
 """
 
 import contextlib
-import math
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import partial
-from typing import cast
 
 import trio
 
@@ -32,13 +30,15 @@ from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.attempt import Attempt, is_new_task
 from sandbox.agents.cleanup import CANCEL_GRACE_S
 from sandbox.agents.draft import DRAFT_GONE, DraftSlot
+from sandbox.agents.leasing import Leasing, requester_of
 from sandbox.agents.pauses import Pauses
 from sandbox.agents.pausing import may_ever_pause
 from sandbox.agents.pool import Lease, WorkerPool
-from sandbox.agents.short_tasks import BATCH_TASKS_MIN, ResultBatches, RunTimes
+from sandbox.agents.prefetch import RunTimes
+from sandbox.agents.result_batches import BATCH_TASKS_MIN, ResultBatches
 from sandbox.agents.task_queue import Intent, TaskQueue
 from sandbox.agents.trials import GROUP_BYTES_MAX, GROUP_MAX, Trials, may_have_trials, size_of
-from sandbox.agents.worker_lease import Slots, WorkerLease, rights_of, slots_of
+from sandbox.agents.worker_lease import Slots, WorkerLease, slots_of
 from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
 from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
 from sandbox.errors import (
@@ -62,11 +62,8 @@ from sandbox.ports import (
     Outcome,
     TaskRun,
 )
-from sandbox.rules.permissions import client_in
 from sandbox.runtimes.base import (
     CodePort,
-    ProcessRequest,
-    ReservingWorker,
     StartFailed,
 )
 
@@ -105,17 +102,17 @@ class AgentTasks:
         self._pool = pool
         self._pauses = pauses
         self._audit = audit
-        self._codes = codes
-        self._on_room = on_room
-        self._queue = TaskQueue(slots_of(spec))
+        self._queue = TaskQueue(slots_of(spec), on_room)
         self._slots = self._queue.slots
         self.trials = Trials(agent_context, pool, self._queue, audit, self._put_back)
         self._turn = Slots(1)  # exclusive access to the database and journal
+        self._leasing = Leasing(
+            pool, self._queue, turn=self._turn, pauses=pauses, draft=self.draft, codes=codes
+        )
         self._conversations = ConversationTurns()
         self._worker_leases: dict[bytes, WorkerLease] = {}
         self._in_conversation: set[bytes] = set()  # accepted tasks that may read earlier answers
         self._unstored: set[bytes] = set()  # tasks inside a `storing` block
-        self._reserving: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a runner process
 
     def change(self, spec: AgentSpec) -> None:
         self.spec = spec
@@ -155,7 +152,7 @@ class AgentTasks:
         finally:
             queue.leave(task.id)
             self._in_conversation.discard(task.id)
-            if queue.active <= self.batches.short_count:
+            if not self._slots.is_used_besides(task.id):
                 self.batches.release_short()  # no task is left that they could wait for
             self._conversations.leave(task.id)
             if task.id not in self._unstored:
@@ -166,15 +163,15 @@ class AgentTasks:
         return outcome
 
     async def _trial_or_attempts(self, task: TaskRun, began_s: float, *, is_begun: bool) -> Outcome:
-        whose = _worker_owner(task)
+        whose = requester_of(task)
         if self._may_try(task):
             tried = await self.trials.run(task, whose)
             if self._queue.is_cancelled(task.id):
                 return AttemptCancelled()
             if tried is not None:
                 return tried
-        else:
-            self.trials.separate(whose)
+        elif self.trials.are_on:  # this task may be slow, and no later one may overtake it
+            self.trials.end()
         outcome = await self._attempts(task, whose, is_begun=is_begun)
         if isinstance(outcome, AttemptCompleted):
             await self._delay_result(task.id, began_s)
@@ -188,7 +185,7 @@ class AgentTasks:
         # The next task of a conversation may read this one's result, so they keep their pace.
         if task.id in self._in_conversation or size_of(task) > GROUP_BYTES_MAX:
             return False
-        return not self._is_pinned(task) and is_new_task(self._ports, task)
+        return not self._leasing.is_pinned(task) and is_new_task(self._ports, task)
 
     def _put_back(self) -> None:
         """Keep only as many tasks ahead as an agent without trials may have."""
@@ -238,16 +235,20 @@ class AgentTasks:
         """
         if self._pauses.stop or self.spec.workspace or self._turn.holds(task_id):
             return
-        if task_id in self._queue.overlapping:
-            if len(self._queue.overlapping) >= BATCH_TASKS_MIN:
-                self._slots.give_back(task_id)
-                await self.batches.join_long(task_id, began_s)
-        elif self._slots.is_wanted and self._may_batch_short():
+        overlapping = self._queue.overlapping
+        if self.spec.is_python:  # its tasks share the CPUs, so the running ones end soon too
+            is_followed = self._slots.is_used_besides(task_id)
+        else:
+            is_followed = self._slots.is_wanted and task_id not in overlapping
+        if task_id in overlapping and len(overlapping) >= BATCH_TASKS_MIN:
+            self._slots.give_back(task_id)
+            await self.batches.join_long(task_id, began_s)
+        elif is_followed and self._may_batch_short():
             self._slots.give_back(task_id)
             await self.batches.join_short(task_id)
 
     def _may_batch_short(self) -> bool:
-        """Return whether the queued tasks will end soon, and need no earlier task's commit.
+        """Return whether the other tasks will end soon, and need no earlier task's commit.
 
         One would need it to read its conversation, or data that `_turn` does not guard.
         """
@@ -338,9 +339,8 @@ class AgentTasks:
         if session := self.sessions.get(task_id):
             session.attempt.cancel(grace_s=CANCEL_GRACE_S)
             self._worker_leases[task_id].cancel()
-        elif wait := self._reserving.get(task_id):
-            wait.cancel()
         else:
+            self._leasing.cancel(task_id)
             self._queue.wake(task_id)
             self.trials.cancel(task_id)
         self._pauses.changed.notify()
@@ -362,8 +362,7 @@ class AgentTasks:
         self.trials.end()
         for session in list(self.sessions.values()):
             session.end(ending)
-        for wait in self._reserving.values():
-            wait.cancel()
+        self._leasing.interrupt()
 
     # Running a task.
 
@@ -372,7 +371,7 @@ class AgentTasks:
         left = ATTEMPTS_MAX
         whose = directory or owner
         while left:
-            if not (await self._queue.take_slot(task.id) and await self._may_run(task)):
+            if not (await self._queue.take_slot(task.id) and await self._leasing.may_run(task)):
                 return AttemptCancelled()
             self._queue.ahead.pop(task.id, None)
             if self.draft.is_requested_by(task) and self.draft.image_for(task) is None:
@@ -380,7 +379,7 @@ class AgentTasks:
             if failure := self._data_refusal(task):
                 return failure
             try:
-                lease = await self._lease(task, whose)
+                lease = await self._leasing.lease(task, whose)
             # The task's pinned code failed to start.
             except StartFailed, InvalidAgent, JailMissing:
                 left -= 1
@@ -486,7 +485,7 @@ class AgentTasks:
             return ""
         with self._queue.waiting(task.id):
             await self._conversations.take(
-                task.id, directory, number, on_wait=partial(self._overlap, task.id)
+                task.id, directory, number, on_wait=partial(self._queue.overlap, task.id)
             )
         return str(directory)
 
@@ -510,99 +509,9 @@ class AgentTasks:
             self._pool,
             slots=self._slots,
             turn=self._turn,
-            lease_again=partial(self._lease_again, task),
-            on_overlap=partial(self._overlap, task.id),
+            lease_again=partial(self._leasing.lease_again, task),
+            on_overlap=partial(self._queue.overlap, task.id),
         )
-
-    def _overlap(self, task_id: bytes) -> None:
-        if task_id not in self._queue.overlapping:
-            self._queue.overlapping.add(task_id)
-            self._on_room()
-
-    async def _lease_again(self, task: TaskRun) -> Lease | None:
-        """Return a new worker for a suspended task, or None if none can be started."""
-        with contextlib.suppress(AgentUnavailable, StartFailed, InvalidAgent, JailMissing):
-            while await self._may_run(task):
-                if self.draft.is_requested_by(task) and self.draft.image_for(task) is None:
-                    break
-                if lease := await self._lease(task, _worker_owner(task)):
-                    return lease
-        return None
-
-    async def _lease(self, task: TaskRun, whose: str) -> Lease | None:
-        """Borrow a worker process that runs the task's version of the agent's code.
-
-        `whose` identifies the task's requester; only tasks from the same requester reuse the
-        worker. Return None if the task was cancelled, the agent stopped, or the task's code version
-        changed in the meantime. The caller must then call `_may_run` again.
-        """
-        if draft := self.draft.image_for(task):
-            lease = await self._pool.lease_of(draft, whose)
-            was_pinned = True
-        elif self._codes is not None and self._codes.is_pinned(task.id):
-            image = await self._codes.image(self.spec, task.id)
-            if image is None:
-                return None
-            lease = await self._pool.lease_of(image, whose)
-            was_pinned = True
-        else:
-            try:
-                lease = await self._pool.lease(whose)
-                was_pinned = False
-            except AgentUnavailable:
-                return None
-        if hasattr(lease.worker, "reserve") and not await self._reserve(task, lease):
-            return None
-        # The task or the agent may have changed state while the worker was starting.
-        is_stopped = self._pauses.is_paused and not (was_pinned and self._pauses.spares_started)
-        if self._queue.is_cancelled(task.id) or is_stopped or was_pinned != self._is_pinned(task):
-            self._pool.give_back(lease, is_reusable=False)
-            return None
-        return lease
-
-    async def _reserve(self, task: TaskRun, lease: Lease) -> bool:
-        """Wait for one of the runner's processes. If that is interrupted, give back `lease`."""
-
-        def free_slot() -> None:
-            self._slots.give_back(task.id)
-            self._overlap(task.id)
-
-        whose = "" if self.spec.share_originators else lease.whose
-        depth = math.inf if self._turn.holds(task.id) else len(task.chain)
-        request = ProcessRequest(whose, rights_of(task), depth, free_slot, task.id)
-        is_reserved = False
-        try:
-            with trio.CancelScope() as self._reserving[task.id]:
-                if not self._queue.is_cancelled(task.id):
-                    is_reserved = await cast(ReservingWorker, lease.worker).reserve(request)
-        finally:
-            is_reserved &= not self._reserving.pop(task.id).cancel_called
-            if not is_reserved:
-                self._pool.give_back(lease, is_reusable=False)
-        return is_reserved
-
-    def _is_pinned(self, task: TaskRun) -> bool:
-        """Return whether `task` runs a draft or earlier code, instead of the current code."""
-        if self.draft.is_requested_by(task):
-            return True
-        return self._codes is not None and self._codes.is_pinned(task.id)
-
-    async def _may_run(self, task: TaskRun) -> bool:
-        """Wait until the agent is ready. Return False if the task is cancelled first.
-
-        Raises:
-            AgentUnavailable: The agent has stopped.
-        """
-        while True:
-            if self._queue.is_cancelled(task.id):
-                return False
-            if self._pauses.spares_started and self._is_pinned(task):
-                return True
-            if self._pauses.stop:
-                raise AgentUnavailable(self.spec.name, why=self._pauses.why)
-            if self._pool.image is not None:
-                return True
-            await self._pauses.changed.watch().wait()
 
     def _close(self, session: WorkerSession[Attempt], outcome: Outcome, task: TaskRun) -> None:
         # An interrupted, parked or paused task gets another attempt, which still needs its
@@ -638,14 +547,3 @@ def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
             return replace(outcome, trace=attempt.trace((code, why)))
         case _:
             return outcome
-
-
-def _worker_owner(task: TaskRun) -> str:
-    """Return a key that identifies who requested `task`, for deciding which workers it may reuse.
-
-    The key lists the nodes that delegated the task, its originator and its API client. The direct
-    sender comes first, because the other nodes are only its unverified claims.
-    """
-    nodes = dict.fromkeys(hop.partition("/")[0] for hop in (task.sender, *task.chain))
-    client = client_in(task.chain)
-    return " ".join((*nodes, task.originator, client, task.principal if client else ""))

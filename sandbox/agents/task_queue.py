@@ -25,9 +25,11 @@ class TaskQueue:
         intents: All accepted tasks.
         overlapping: Those that have released their slot to wait for something slow.
         ahead: Those that the node has dispatched, and that have yet to run, oldest first.
+        on_room: Called when a task begins to overlap, so that the node may dispatch another.
     """
 
-    def __init__(self, slots: int) -> None:
+    def __init__(self, slots: int, on_room: Callable[[], None]) -> None:
+        self.on_room = on_room
         self.slots = Slots(slots)
         self.intents: dict[bytes, Intent] = {}
         self.overlapping: set[bytes] = set()
@@ -41,6 +43,11 @@ class TaskQueue:
 
     def is_cancelled(self, task_id: bytes) -> bool:
         return self.intents[task_id] is not Intent.RUN
+
+    def overlap(self, task_id: bytes) -> None:
+        if task_id not in self.overlapping:
+            self.overlapping.add(task_id)
+            self.on_room()
 
     def leave(self, task_id: bytes) -> None:
         del self.intents[task_id]

@@ -10,7 +10,7 @@ session, and be dropped if it needs one:
 
 The fork is restored after each task, as always. Trials begin after a streak of attempts that would
 have been successful trials, and end with the first task that is not. A failed trial costs a fork,
-so each one doubles the streak that is needed.
+so each end doubles the streak that is needed.
 
 While trials are on, the agent takes GROUP_MAX tasks ahead. If those then turn out to be slow, they
 would keep other senders waiting, so `on_end` lets the agent put them back into the node's queue.
@@ -43,6 +43,7 @@ from sandbox.hostcall import (
     GuestReturned,
     Run,
 )
+from sandbox.pacing.signal import Signal
 from sandbox.ports import AttemptCompleted, Outcome, TaskRun
 from sandbox.runtimes.wasm.forks import ForkedWorker
 
@@ -83,7 +84,8 @@ class Trials:
     on_end: Callable[[], None]
 
     def __post_init__(self) -> None:
-        self.groups: set[trio.CancelScope] = set()  # the running ones
+        self.groups: dict[trio.CancelScope, str] = {}  # the running ones, with their requesters
+        self._group_ended = Signal()
         self._node = self.agent_context.host_context
         self._trials: dict[bytes, Trial] = {}
         self._open: dict[str, list[Trial]] = {}  # by requester, the trials that others may join
@@ -128,18 +130,16 @@ class Trials:
         """Stop the running groups, and try no task until there is a new streak."""
         was_on = self.are_on
         self._streak = 0
+        self._open.clear()
         for group in self.groups:
             group.cancel()
         if was_on:
+            self._needed = min(2 * self._needed, STREAK_MAX)
             self.on_end()
 
     def cancel(self, task_id: bytes) -> None:
         if (trial := self._trials.get(task_id)) and trial.group in self.groups:
             self.end()
-
-    def separate(self, whose: str) -> None:
-        """Keep the requester's later tasks from overtaking one that cannot be tried."""
-        self._open.pop(whose, None)
 
     async def run(self, task: TaskRun, whose: str) -> Outcome | None:
         """Try a new task of the requester `whose`, in a fork that only runs its tasks.
@@ -153,6 +153,8 @@ class Trials:
             with self.queue.waiting(task.id):
                 # This is a checkpoint, so the tasks of the same commit arrive meanwhile.
                 await self.queue.slots.ask(task.id).wait()
+                while trial.group is None and self._should_gather(whose, waiting):
+                    await self._group_ended.watch().wait()
                 if trial.group is not None:  # another task has taken it along, and will wake it
                     await trio.sleep_forever()
             if trial.group is None and self.are_on and not self.queue.is_cancelled(task.id):
@@ -164,6 +166,10 @@ class Trials:
             if not waiting and self._open.get(whose) is waiting:
                 del self._open[whose]
         return trial.outcome
+
+    def _should_gather(self, whose: str, waiting: list[Trial]) -> bool:
+        """Return whether the requester's fork is busy, and `waiting` is not worth a second one."""
+        return whose in self.groups.values() and len(waiting) * self._last_fuel < TRIAL_FUEL
 
     def _take_group(self, leader: Trial, waiting: list[Trial]) -> list[Trial]:
         """Remove the leader and the oldest other tasks that fit from `waiting`."""
@@ -188,21 +194,20 @@ class Trials:
             trial.group = scope
             if trial is not group[0]:
                 slots.give_back(trial.task.id)
-        self.groups.add(scope)
+        self.groups[scope] = whose
         try:
             with scope, suppress(AgentUnavailable):
                 await self.agent_context.share.settle()
                 await self._run_group(await self.pool.lease(whose), group, scope)
         finally:
-            self.groups.remove(scope)
+            del self.groups[scope]
+            self._group_ended.notify()
             untried = [trial.task.id for trial in group if trial.outcome is None]
             for task_id in untried:
                 if task_id in self.queue.intents:  # it is still ahead of those that came later
                     slots.ask(task_id, is_urgent=True)
             if untried:
                 self.end()
-            if untried and not scope.cancel_called:
-                self._needed = min(2 * self._needed, STREAK_MAX)
             for trial in group:
                 self.queue.wake(trial.task.id)
 

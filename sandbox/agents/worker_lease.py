@@ -108,6 +108,10 @@ class Slots:
     def is_wanted(self) -> bool:
         return bool(self._urgent or self._others)
 
+    def is_used_besides(self, task_id: bytes) -> bool:
+        """Return whether another task holds a slot or waits for one."""
+        return self.is_wanted or any(holder != task_id for holder in self._holders)
+
     def holds(self, task_id: bytes) -> bool:
         return task_id in self._holders
 

@@ -12,7 +12,7 @@ import pytest
 
 from akshi_mesh.client.batch.runner import PREFETCH_NOTE_INPUTS
 from akshi_mesh.features.node import operations as node_api
-from sandbox.agents.short_tasks import AHEAD_MAX
+from sandbox.agents.prefetch import AHEAD_MAX
 from testnet.processes import COMMAND, NodeProcess
 from tests.forks import Fork
 from tests.promises import world
@@ -34,7 +34,8 @@ def answer(task):
 """
 # On a busy machine no task is short, and results would be stored before the kill.
 PATIENT_MEMBER = (
-    "import runpy, sandbox.agents.short_tasks as short; short.AHEAD_S = 600.0;"
+    "import runpy; from sandbox.agents import prefetch, result_batches;"
+    "prefetch.AHEAD_S = result_batches.SHORT_DELAY_S = 600.0;"
     "runpy.run_module('akshi_mesh', run_name='__main__')"
 )
 

@@ -4,9 +4,11 @@ import json
 import signal
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 import trio
+import trio.testing
 
 from sandbox.agents import pool, trials
 from sandbox.agents.trace import Trace
@@ -190,12 +192,39 @@ async def test_one_worker_keeps_the_order_across_trials_and_attempts(batch_of):
     batch = await batch_of(has_workers=True)
     batch.world.node.said.clear()
     tasks = [batch.task(f"print({number})") for number in range(8)]
-    in_conversation = tasks[2].message_json.replace("{", '{"contextId":"c",', 1)
-    tasks[2] = replace(tasks[2], message_json=in_conversation)
     tasks[5] = batch.task("print(5) or time.time()")
     await batch.run(*tasks)
-    assert batch.groups == [tasks[:2], tasks[3:]]
+    assert batch.groups == [tasks]
     assert said(batch) == list("01234567")
+
+
+async def test_group_does_not_overtake_a_task_that_cannot_be_tried(batch_of):
+    batch = await batch_of(has_workers=True)
+    batch.world.node.said.clear()
+    tasks = [batch.task(f"print({number})") for number in range(8)]
+    in_conversation = tasks[6].message_json.replace("{", '{"contextId":"c",', 1)
+    tasks[6] = replace(tasks[6], message_json=in_conversation)
+    await batch.run(*tasks)
+    assert batch.groups == [tasks[4:6]], "after a streak of four"
+    assert said(batch) == list("01234567")
+
+
+async def test_tasks_that_arrive_during_a_group_form_one_more(batch_of, nursery):
+    batch = await batch_of()
+    arrivals = [batch.task("1") for _ in range(3)]
+    read_result = trials._read_result
+
+    async def read_after_arrivals(worker):
+        while arrivals:
+            nursery.start_soon(batch.run, arrivals.pop())
+            await trio.testing.wait_all_tasks_blocked()
+        return await read_result(worker)
+
+    with patch.object(trials, "_read_result", read_after_arrivals):
+        await batch.run("1")
+        await batch.world.wait_until(lambda: not batch.agent.is_busy)
+    assert [len(group) for group in batch.groups] == [1, 3]
+    assert len(set(batch.pids)) == 1
 
 
 async def test_tasks_behind_a_slow_one_return_to_the_queue_of_the_node(batch_of):

@@ -6,43 +6,22 @@ task may wait briefly for others. That is safe because nobody learns of a result
 stored: after a crash, a delayed task is replayed like any other that had not ended.
 
     long tasks    wait for the next tick of a shared interval, if many are in progress
-    short tasks   wait for the tasks that queue for their slot, which end within moments
+    short tasks   wait for the tasks that use or need a slot, which end within moments
 
-A short task's batch ends when a task ends and nothing is queued, or after AHEAD_S if one of the
-queued tasks turns out to be slow. A task with nothing queued behind it is never delayed.
+A short task's batch ends with the last task that has a slot, or after SHORT_DELAY_S if one of them
+turns out to be slow. A task that runs alone is never delayed. The results of a group of trials
+(`trials.py`) are ready together anyway.
 """
 
 from collections.abc import KeysView
 
 import trio
 
-# While tasks are short, a few are prefetched for each worker, so that it can start the next one
-# before the previous result is stored.
-AHEAD_MAX = 8  # tasks per worker, including the running one
-AHEAD_S = 0.05  # their total expected run time, which other tasks may have to wait
-# The weight of each task in the moving average of run times. A task that only waited for a shared
-# commit barely moves the average, but one that takes 125 ms turns prefetching off.
-_WEIGHT = 0.2
-
+SHORT_DELAY_S = 0.05
 # A result waits for the next multiple of the longest interval that is at most a tenth of its task's
 # duration. Each interval divides the longer ones, so tasks of different durations share batches.
 BATCH_INTERVALS_S = (0.2, 0.1, 0.05, 0.025)
 BATCH_TASKS_MIN = 32  # with fewer tasks in progress, few would share an interval
-
-
-class RunTimes:
-    """A moving average of how long an agent's tasks compute. It starts out as "not short"."""
-
-    def __init__(self) -> None:
-        self.expected_s = AHEAD_S
-
-    def add(self, computed_s: float) -> None:
-        self.expected_s += _WEIGHT * (computed_s - self.expected_s)
-
-    @property
-    def tasks_per_worker(self) -> int:
-        """How many tasks one worker should have at a time, including the running one."""
-        return max(1, min(AHEAD_MAX, int(AHEAD_S / max(self.expected_s, AHEAD_S / AHEAD_MAX))))
 
 
 class ResultBatches:
@@ -56,10 +35,6 @@ class ResultBatches:
     def delayed(self) -> KeysView[bytes]:
         return self._delays.keys()
 
-    @property
-    def short_count(self) -> int:
-        return len(self._short)
-
     async def join_long(self, task_id: bytes, began_s: float) -> None:
         """Wait for at most a tenth of the task's duration. See `BATCH_INTERVALS_S`."""
         now_s = trio.current_time()
@@ -69,10 +44,10 @@ class ResultBatches:
             await self._delay(task_id, interval_s - now_s % interval_s)
 
     async def join_short(self, task_id: bytes) -> None:
-        """Wait until `release_short`, or for at most AHEAD_S."""
+        """Wait until `release_short`, or for at most SHORT_DELAY_S."""
         self._short.add(task_id)
         try:
-            await self._delay(task_id, AHEAD_S)
+            await self._delay(task_id, SHORT_DELAY_S)
         finally:
             self._short.discard(task_id)
 
