@@ -300,6 +300,15 @@ def children(pid: int) -> list[int]:
     return found
 
 
+def jails(node: Node) -> int:
+    """Count the node's jails, as the kernel lists them. A killed one takes a moment to go."""
+    count = 0
+    for pid in children(node.pid):
+        with contextlib.suppress(OSError):
+            count += b"launch" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    return count
+
+
 def proc_status(pid: int) -> dict[str, str]:
     """/proc/PID/status by field."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()

@@ -226,7 +226,7 @@ def test_stored_hashes_of_a_waiting_order_never_change(shop):
     ]
 
 
-@pytest.mark.timeout(1_800)  # each order starts a process
+@pytest.mark.timeout(1_800)
 def test_300_orders_wait_without_a_process_and_are_answered_in_any_order():
     with running_shop(clerk="") as shop:
         tasks = {}

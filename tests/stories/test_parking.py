@@ -5,15 +5,14 @@ import sqlite3
 import sys
 import textwrap
 import time
-from contextlib import closing, suppress
-from pathlib import Path
+from contextlib import closing
 
 import pytest
 
 from akshi_mesh.client import Rejected
 from akshi_mesh.features.approvals import operations as approvals
 from tests.promises import world
-from tests.promises.world import WAIT_S, wait_until
+from tests.promises.world import WAIT_S, jails, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.stories.both_tiers import out_of, wait_question
 
@@ -99,15 +98,6 @@ def parked(node):
         return {
             task_id.hex() for (task_id,) in database.execute("SELECT task_id FROM tasks_parked")
         }
-
-
-def jails(node):
-    """Count the node's jails, as the kernel lists them. A killed one takes a moment to go."""
-    count = 0
-    for pid in world.children(node.pid):
-        with suppress(OSError):
-            count += b"launch" in Path(f"/proc/{pid}/cmdline").read_bytes()
-    return count
 
 
 def test_question_gives_way_to_another_task_and_logs_each_line_once(node):

@@ -10,7 +10,7 @@ import pytest
 
 from akshi_mesh.features.approvals import operations as approvals
 from tests.promises import world
-from tests.promises.world import WAIT_S, wait_until
+from tests.promises.world import WAIT_S, jails, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
 from tests.stories.both_tiers import wait_question
 
@@ -225,10 +225,10 @@ def test_another_sender_does_not_get_a_vacated_process(node):
     assert not theirs & set.union(*imports_of(task))
 
 
-def test_vacated_process_ends_if_no_task_follows():
-    config = AGENT.format(name="single", source="plain", limits="")
-    with world.directory() as at, world.running(node := new_node(at, config, vacant_s=0.1)):
+def test_vacated_and_unused_processes_end_if_no_task_follows():
+    config = AGENT.format(name="pooled", source="plain", limits="")
+    with world.directory() as at, world.running(node := new_node(at, config, vacant_s=2)):
         node.wait_agents_ready()
-        before = set(world.children(node.pid))
-        wait_parked(node, send(node, DECIDE))
-        wait_until(lambda: before - set(world.children(node.pid)), "the end of the process")
+        assert jails(node)
+        wait_parked(node, *(send(node, DECIDE, "pooled") for _ in range(6)))
+        wait_until(lambda: not jails(node), "the end of all processes")

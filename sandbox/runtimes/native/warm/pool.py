@@ -123,6 +123,7 @@ class RunnerGroup:
         self._latest: RunnerProcess | None = None  # the last one to finish or fail its import
         self._size_bytes = 0  # of a process after its import
         self._retry_at_s = -math.inf
+        self._vacated_s = -math.inf  # when tasks were last parked in a process that stayed
         self._lost_imports = 0  # since an import last finished or failed
         self._is_admitted = self._is_closed = self._has_imported = False
         self._is_shared = True  # whether an async agent's tasks may overlap in a process
@@ -316,6 +317,7 @@ class RunnerGroup:
             self.pool.trim()
             process.separate_if_blocked(self.stop_sharing)
             process.park_if_due(self._is_wanted)
+            process.end_if_vacant(self._vacated_s)
 
     def _is_wanted(self) -> bool:
         """Return whether a queued task would benefit if one of this agent's processes ended."""
@@ -327,6 +329,8 @@ class RunnerGroup:
 
     def _note_change(self, process: RunnerProcess) -> None:
         """Record the outcome of an import that has just ended, and serve the queues."""
+        if process.is_vacating:
+            self._vacated_s = trio.current_time()
         if (hello := process.hello) and self._importing.pop(process, None):
             self._latest = process
             self._lost_imports = 0

@@ -50,6 +50,7 @@ It *exits* without the node's decision in these cases, which `_outcome` tells ap
 An ordinary exception in a task does not end the process.
 """
 
+import math
 import signal
 import socket
 from collections.abc import Callable
@@ -110,6 +111,7 @@ class RunnerProcess(ProgramProcess):
         self.used_s = trio.current_time()
         self.is_vacating = False  # it is about to be free, as its tasks are being parked
         self._has_tried_vacating = False  # since its latest task came
+        self._vacated_s = -math.inf
         self._import_bytes = 0
         self._parked: set[str] = set()  # the IDs of the tasks that were parked here
         self._is_reserved = False
@@ -183,8 +185,6 @@ class RunnerProcess(ProgramProcess):
                 await self._vacate(channel)
             self._is_parking = self.is_vacating = False
             self.on_room()
-            if is_parked:
-                await self._end_unless_used()
 
         is_free = not (self._is_parking or self.is_ending)
         if not (self._channel and self._nursery and is_free and are_due()):
@@ -221,6 +221,8 @@ class RunnerProcess(ProgramProcess):
             self._parked.add(task.id)
             self._table.remove(task)
             task.end(None)
+        self.used_s = self._vacated_s = trio.current_time()
+        self._start_idle_timer()
         self._count_tasks()
         self.on_room()  # at once, or other processes would make the same room
         is_reusable = False
@@ -233,11 +235,15 @@ class RunnerProcess(ProgramProcess):
         if not is_reusable or len(self._parked) >= SERVED_MAX:
             self.kill()
 
-    async def _end_unless_used(self) -> None:
-        self.used_s = parked_s = trio.current_time()
-        self._start_idle_timer()
-        await trio.sleep(VACANT_S)
-        if self.is_idle and self.used_s == parked_s:
+    def end_if_vacant(self, group_vacated_s: float) -> None:
+        """Kill the process if only parking has left it without a task, for `VACANT_S`.
+
+        That includes an unused process, if the task that it was started for may have taken a
+        vacated one instead. `group_vacated_s` is when the agent's tasks last left any process.
+        """
+        vacated_s = group_vacated_s if self.request is None else self._vacated_s
+        is_due = self.used_s <= vacated_s <= trio.current_time() - VACANT_S
+        if is_due and self.is_idle and not self.is_vacating:
             self.kill()
 
     def separate_if_blocked(self, stop_sharing: Callable[[], None]) -> None:
