@@ -26,6 +26,7 @@ from bench import (
     command_start,
     consumers,
     copies,
+    decisions,
     distance,
     documents,
     files,
@@ -131,6 +132,7 @@ def _long_promises(options: argparse.Namespace, arena: Arena) -> Sequence[Promis
         *transfers.PROMISES,
         *week.PROMISES,
         *copies.promises(options.long),
+        decisions.promise(options.long, options.rounds),
         # These come last, because their servers keep running and would disturb the others.
         *orders.promises(arena, options.long, options.rounds),
         *task_cost.promises(arena, options.long, options.rounds),
