@@ -19,6 +19,8 @@ from importlib.metadata import version
 from pathlib import Path
 
 from sandbox.runtimes.python import build as python_runtime
+from sandbox.runtimes.python.bindings import naming_options
+from sandbox.runtimes.python.standalone import with_stopped_clock, write_entry
 from sandbox.wasi import build as wasi_parts
 
 ROOT = Path(__file__).parent.parent
@@ -79,7 +81,7 @@ RECIPES = (
     Recipe(
         "examples/build/python_hello.wasm",
         ("examples/agents/python_hello/hello.py", WIT),
-        committed=False,  # 18 MB of interpreter; `make agents` builds it with the current SDK
+        committed=False,  # 21 MB of interpreter; `make agents` builds it with the current SDK
     ),
     *(Recipe(path, wasi_parts.SOURCES[part]) for path, part in WASI.items()),
     Recipe("tests/agents/program.wasm", ("tests/agents/program.c",)),
@@ -147,9 +149,12 @@ def _componentize(main: Path, work: Path) -> None:
     _run(
         work,
         _script("componentize-py"),
-        *("-d", str(Path(WIT).parent), "-w", "agent", "componentize", "--stub-wasi"),
-        *("-p", str(main.parent), "-p", "sdk", main.stem, "-o", "component.wasm"),
+        *("-d", str(Path(WIT).parent), "-w", "agent", *naming_options((work / WIT).read_text())),
+        *("componentize", "--stub-wasi", "-p", str(main.parent), "-p", "sdk"),
+        *(write_entry(work / main.parent, main.stem), "-o", "component.wasm"),
     )
+    output = work / "component.wasm"
+    output.write_bytes(with_stopped_clock(output.read_bytes()))
 
 
 def _wasm_tools(work: Path, *arguments: str) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 from akshi_mesh.errors import UsageError
 from akshi_mesh.process.installer import run_installer
 
-RUNTIME: Final = "3.14.0"  # the Python version that tier 1 agents run on
+RUNTIME: Final = "3.15.2"  # the Python version that tier 1 agents run on
 PIP_S_MAX: Final = 3_600.0  # a native agent's wheels can total several gigabytes
 SOURCES_VARIABLE: Final = "AKSHI_PIP_SOURCES"  # see `_CONFINED`
 _ALWAYS: Final = ("--disable-pip-version-check", "--no-input", "--no-cache-dir")
@@ -80,10 +80,22 @@ def run_python(
 
 # Even with --python-version, pip evaluates dependency markers for its own interpreter. The marker
 # specification defines the version in terms of these two functions, so patch them.
+#
+# Native code is stripped, so a wheel for CPython 3.14 is as good as one for 3.15. Many versions of
+# libraries have no newer wheel, and pip has no option to accept both.
 _AS_RUNTIME: Final = f"""\
 import platform
 platform.python_version = lambda: {RUNTIME!r}
 platform.python_version_tuple = lambda: {tuple(RUNTIME.split("."))!r}
+from pip._internal.models.target_python import TargetPython
+from pip._vendor.packaging.tags import Tag
+own_tags = TargetPython.get_sorted_tags
+
+def with_older_tags(target):
+    tags = own_tags(target)
+    return tags + [Tag("cp314", "cp314", tag.platform) for tag in tags if tag.abi == "cp315"]
+
+TargetPython.get_sorted_tags = with_older_tags
 """
 # Runs pip under an audit hook (PEP 578). A hook is sufficient because only pip's own code runs: it
 # blocks the subprocess or file write that a wheel would need to run any code itself.
@@ -118,10 +130,11 @@ sys.addaudithook(hook)
 del sys.argv[:2]
 
 if sources := json.loads(os.environ.get("AKSHI_PIP_SOURCES", "{}")):
-    root = os.path.dirname(os.path.dirname(sys.argv[0]))
-    spec = importlib.machinery.PathFinder.find_spec("pip", [root])
-    sys.modules["pip"] = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(sys.modules["pip"])
+    if "pip" not in sys.modules:
+        root = os.path.dirname(os.path.dirname(sys.argv[0]))
+        spec = importlib.machinery.PathFinder.find_spec("pip", [root])
+        sys.modules["pip"] = importlib.util.module_from_spec(spec)
+        spec.loader.exec_module(sys.modules["pip"])
     from pip._internal.index.collector import LinkCollector
     from pip._internal.models.search_scope import SearchScope
     from pip._vendor.packaging.utils import canonicalize_name

@@ -118,7 +118,7 @@ def read_component(wasm: bytes) -> Component:
     if problem is not None:
         raise MalformedInput(problem)
     from sandbox.worker.compose import calls, complete, provider
-    from sandbox.worker.contract import PROGRAM_END, ContractBroken
+    from sandbox.worker.contract import PROGRAM_END, ContractBroken, is_build_leftover
 
     # isort: split
     # Importing `sandbox.worker` first selects the engine.
@@ -135,6 +135,8 @@ def read_component(wasm: bytes) -> Component:
         return Component((), exports, str(refused).partition("\n")[0])
     imports = []
     for name, item in items:
+        if is_build_leftover(name, item.ty, engine):
+            continue
         members: tuple[str, ...] = ()
         if isinstance(item.ty, component.ComponentInstanceType):
             inside = item.ty.exports(engine).items()

@@ -85,18 +85,18 @@ _PYTHON: Final = ("--python-version", RUNTIME)
 _PURE: Final = (*_PYTHON, "--implementation", "py", "--abi", "none", "--platform", "any")
 # Select the same wheels on every machine. The platform is irrelevant because native code is
 # stripped.
-_ANY: Final = (
-    *(*_PYTHON, "--implementation", "cp", "--abi", "cp314", "--abi", "abi3", "--abi", "none"),
-    *("--platform", "manylinux2014_x86_64", "--platform", "manylinux_2_28_x86_64"),
-)
+_LINUX: Final = ("--platform", "manylinux2014_x86_64", "--platform", "manylinux_2_28_x86_64")
+_CPYTHON: Final = ("--implementation", "cp", *_LINUX)
+_ANY: Final = (*_PYTHON, *_CPYTHON, "--abi", "cp315", "--abi", "abi3", "--abi", "none")
+# A lock may name a wheel for Python 3.14, or one that excludes 3.15. Its imports are tried anyway.
+_OLDER: Final = ("--python-version", "3.14", *_CPYTHON, "--abi", "cp314")
+_AS_LOCKED: Final = ("--no-deps", "--ignore-requires-python")
 _PIN: Final = re.compile(r"[A-Za-z0-9][\w.-]*==[\w.+!]+ --hash=sha256:[0-9a-f]{64}", re.ASCII)
 _IMPORT: Final = re.compile(rb"(import|from) .*")
 _LINE_BYTES_MAX: Final = 500
 # Derive the standard library of RUNTIME, regardless of which Python runs the node.
-_REMOVED: Final = """aifc asynchat asyncore audioop cgi cgitb chunk crypt distutils imghdr imp
-    lib2to3 mailcap msilib nis nntplib ossaudiodev pipes smtpd sndhdr spwd sunau
-    telnetlib uu xdrlib"""
-_STANDARD: Final = sys.stdlib_module_names - {*_REMOVED.split()} | {"annotationlib", "compression"}
+_REMOVED: Final = frozenset({"sre_compile", "sre_constants", "sre_parse"})
+_STANDARD: Final = sys.stdlib_module_names - _REMOVED | {"profiling"}
 
 
 class ImportFailed(UsageError):
@@ -509,7 +509,7 @@ def unpack(locked: str, into: Path, settings: Mapping[str, str] | None = None) -
             raise UsageError(f"{LOCK} is corrupt; delete it to regenerate it: {line!r}")
     into.mkdir()
     (into / _INSTALLED).write_text(locked)
-    install = partial(pip, "install", "--no-deps", "--no-compile", "--target", str(into), *_ANY)
+    install = partial(pip, "install", *_AS_LOCKED, "--no-compile", "--target", str(into), *_ANY)
     try:
         install("--require-hashes", "-r", str(into / _INSTALLED), into=into, settings=settings)
     except UsageError as failure:
@@ -531,11 +531,12 @@ def _download(pin: str, into: Path, settings: Mapping[str, str] | None) -> None:
     """Download the wheel for one line of the lock file. Raises UsageError."""
     listed = into / "pin"
     listed.write_text(pin)
-    options = ("--require-hashes", "--no-deps", "--dest", str(into), "-r", str(listed))
-    try:
-        pip("download", *options, *_PURE, into=into, settings=settings)
-    except UsageError:
-        pip("download", *options, *_ANY, into=into, settings=settings)
+    options = ("--require-hashes", *_AS_LOCKED, "--dest", str(into), "-r", str(listed))
+    for tags in (_PURE, _OLDER):
+        with suppress(UsageError):
+            pip("download", *options, *tags, into=into, settings=settings)
+            return
+    pip("download", *options, *_ANY, into=into, settings=settings)
 
 
 # --- imports --------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ from typing import Final
 
 from sandbox.errors import InvalidAgent
 
-WASM_BYTES_MAX: Final = 32 << 20  # the largest measured toolchain (Python) produces 18 MiB
+WASM_BYTES_MAX: Final = 32 << 20  # the largest measured toolchain (Python) produces 21 MiB
 DEPTH_MAX: Final = 64  # directory levels; `os.walk` recurses, and fails at about 1,000
 
 

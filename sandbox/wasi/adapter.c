@@ -372,6 +372,22 @@ static u8 random_byte(void) {
   return ((u8 *)block_)[block_used++];
 }
 
+#ifdef SEEKS_RANDOM
+// For Python, which skips the bytes that seed `random` until a task uses that module. A block only
+// depends on the key and on its number, which is in key[12] and key[13].
+__attribute__((export_name("akshi:agent/random-stream@0.1.0#seek"))) u64 seek(u64 position) {
+  u64 previous = ((u64)key[13] << 32 | key[12]) * 64 - (64 - block_used);
+  key[12] = position / 64;
+  key[13] = position / 64 >> 32;
+  block_used = 64;
+  if (position % 64) {
+    next_block();
+    block_used = position % 64;
+  }
+  return previous;
+}
+#endif
+
 static u64 random_number(void) {
   u64 number = 0;
   for (u32 i = 0; i < 8; i++) number = number << 8 | random_byte();

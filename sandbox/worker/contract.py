@@ -17,6 +17,8 @@ _CODES = [str(code) for code in FaultCode]
 # Only the WASI adapter imports this (sandbox/wasi/program.wit). The worker handles it locally.
 PROGRAM_END = "akshi:program/end@0.1.0"
 END_FUNCTIONS = ("end.answer", "end.fail")
+# componentize-py leaves this import in its components. It only has types, so nothing is linked.
+_BUILD_TYPES = "componentize-py:init/types"
 SIGNATURES = FUNCTIONS | WORKER_FUNCTIONS | dict.fromkeys(END_FUNCTIONS, "s")
 INTERFACES = tuple(dict.fromkeys(name.partition(".")[0] for name in FUNCTIONS))
 
@@ -39,12 +41,21 @@ def check(loaded: component.Component, engine: Engine) -> None:
         ContractBroken: An import is unknown or has the wrong type, or `run` is missing or wrong.
     """
     for name, item in loaded.type.imports(engine).items():
-        check_import(name, item.ty, engine)
+        if not is_build_leftover(name, item.ty, engine):
+            check_import(name, item.ty, engine)
     run = loaded.type.exports(engine).get("run")
     if run is None:
         raise ContractBroken("the component has no export named run")
     if not _is_run(run.ty):
         raise ContractBroken("export run is not func(task: string) -> result<string, string>")
+
+
+def is_build_leftover(name: str, item: object, engine: Engine) -> bool:
+    """Return whether an import is componentize-py's own interface, and has only data types."""
+    if name != _BUILD_TYPES or not isinstance(item, component.ComponentInstanceType):
+        return False
+    data = component.EnumType | component.RecordType | component.VariantType
+    return all(isinstance(extern.ty, data) for extern in item.exports(engine).values())
 
 
 def check_import(name: str, item: object, engine: Engine) -> None:

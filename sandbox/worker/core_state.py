@@ -18,8 +18,8 @@ from wasmtime import component
 
 from sandbox.worker.settings import RUNTIME_MEMORIES
 
-_INSTANCES_MAX: Final = 18  # the runtime has this many core modules, and instantiates each
-# This takes plain addresses. With objects for 250 globals, each fork would copy their pages.
+_INSTANCES_MAX: Final = 16  # the runtime has this many core modules, and instantiates each
+# This takes plain addresses. Each fork would copy the pages of objects.
 _get_global: Final = ctypes.PYFUNCTYPE(None, *3 * [ctypes.c_void_p])(
     ("wasmtime_global_get", ffi.dll)
 )
@@ -29,8 +29,9 @@ class CoreState:
     """The exported memories and mutable globals in the store of the component function `run`.
 
     The modules of the interpreter share one memory and all their globals, which the module that
-    defines the memory exports. The two WASI adapters have private globals, but no indirect calls,
-    and leave those globals as they found them.
+    defines the memory exports. Only the stack pointer is mutable: see
+    `runtimes/python/patches.py`. The WASI adapter's stack pointer is private, but the adapter has
+    no indirect calls, and leaves it as it found it.
     """
 
     def __init__(self, store: wasmtime.Store, run: component.Func) -> None:

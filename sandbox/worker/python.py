@@ -18,7 +18,7 @@ from sandbox.worker.channel import Channel
 from sandbox.worker.guest import Guest, WasmEngine
 
 # The hash of the bundled runtime component, as in examples/agents.lock.
-RUNTIME_SHA256: Final = "3a362718b7d8ee12829102fa2f987f2a1eee688cc296fcbd7a01fa3e193288e4"
+RUNTIME_SHA256: Final = "7cd2be50d8d3246490829c659c9fcb793da57e335c1386c1d05a6d833e5e9632"
 
 
 def jail_for_compiling(wasm: bytes) -> confine.Jail:

@@ -85,7 +85,7 @@ def page(libraries: Iterable[tuple[str, str]]) -> str:
     after = rest[rest.index("\n## ") :]
     return f"""\
 {before}{STANDARD}
-The Python 3.14 standard library is available, except for these modules:
+The Python 3.15 standard library is available, except for these modules:
 
 | Module | Import error |
 | --- | --- |

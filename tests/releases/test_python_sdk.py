@@ -16,10 +16,12 @@ TOOLS = ROOT / ".venv-agents/bin"
 needs_compiler = pytest.mark.skipif(
     not (TOOLS / "componentize-py").exists(), reason="componentize-py is missing: make agents"
 )
-TYPED = """import akshi
+TYPED = """import akshi, gc, tomllib
 
 @akshi.typed
 def answer(text: str) -> None:
+    gc.collect()  # reads the clock
+    tomllib.loads("number = 1.5")  # has a lazy import
     akshi.task.attach({"text": text.upper()})
 
 WitWorld = akshi.agent(answer)

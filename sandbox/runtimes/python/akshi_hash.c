@@ -3,6 +3,8 @@
 // The memory holds dictionaries whose keys were hashed when the runtime was built, or during the
 // agent's imports. These strings keep their hash, and all others get one that depends on the key of
 // the task.
+//
+// The structures below follow CPython 3.15 on wasm32.
 
 typedef unsigned char u8;
 typedef unsigned u32;

@@ -17,6 +17,8 @@ import sysconfig
 from pathlib import Path
 from typing import Final
 
+from sandbox.runtimes.python.bindings import naming_options
+from sandbox.runtimes.python.patches import freeze_globals, stop_collector_clock
 from sandbox.wasi.build import never
 from sandbox.worker.settings import RUNTIME_MEMORIES
 
@@ -27,7 +29,10 @@ SOURCES: Final = (
     "sandbox/runtimes/python/guest/bootstrap.py",
     "sandbox/runtimes/python/guest/ssl.py",
     "sandbox/runtimes/python/akshi_hash.c",
+    "sandbox/runtimes/python/bindings.py",
     "sandbox/runtimes/python/build.py",
+    "sandbox/runtimes/python/patches.py",
+    "sandbox/runtimes/python/runtime.wit",
     "sandbox/wasi/adapter.c",
     "sandbox/wasi/program.wit",
     "sandbox/wit/akshi.wit",
@@ -49,6 +54,8 @@ def build(work: Path) -> bytes:
     """Build the CPython WebAssembly component in the empty directory `work`, and return it."""
     for source in SOURCES:
         shutil.copy(ROOT / source, work)
+    wit = "\n".join((work / name).read_text() for name in ("akshi.wit", "runtime.wit"))
+    (work / "python.wit").write_text(wit)
     # componentize-py takes the packages of the environment that it thinks it is in.
     (work / "none" / "lib" / "python3" / "site-packages").mkdir(parents=True)
     _zig_cc(work, "no_chance.c", "-shared", "-fPIC", "-O2", "-o", "no_chance.so")
@@ -60,7 +67,11 @@ def build(work: Path) -> bytes:
     both = ("bootstrap.wasm", "-d", "adapter.wasm")
     _run(work, wasm_tools, "compose", *both, "-o", "runtime.wasm")
     _run(work, wasm_tools, "strip", "--all", "runtime.wasm", "-o", "runtime.wasm")
-    check_restorable(_run(work, wasm_tools, "print", "runtime.wasm"))
+    text = _run(work, wasm_tools, "print", "runtime.wasm")
+    check_restorable(text)
+    (work / "runtime.wat").write_text(stop_collector_clock(freeze_globals(text)))
+    _run(work, wasm_tools, "parse", "runtime.wat", "-o", "runtime.wasm")
+    _run(work, wasm_tools, "validate", "runtime.wasm")
     return (work / "runtime.wasm").read_bytes()
 
 
@@ -77,8 +88,9 @@ def check_restorable(text: str) -> None:
 def _componentize(module: str, work: Path) -> None:
     _run(
         work,
-        *(_script("componentize-py"), "-d", "akshi.wit", "-w", "agent", "componentize"),
-        *("-p", ".", module, "-o", f"{module}.wasm"),
+        *(_script("componentize-py"), "-d", "python.wit", "-w", "python"),
+        *naming_options((work / "python.wit").read_text()),
+        *("componentize", "-p", ".", module, "-o", f"{module}.wasm"),
         LD_PRELOAD=str(work / "no_chance.so"),
     )
 
@@ -96,17 +108,18 @@ def _build_module(name: str, work: Path) -> None:
     target = ("-target", "wasm32-freestanding", "-fPIC", "-fvisibility=hidden", "-O2")
     _zig_cc(work, *target, "-c", f"{name}.c", "-o", f"{name}.o")
     linker = (sys.executable, "-m", "ziglang", "wasm-ld", "-shared", "--experimental-pic")
-    library = f"{name}.cpython-314-wasm32-wasi.so"
+    library = f"{name}.cpython-315-wasm32-wasi.so"
     _run(work, *linker, "--allow-undefined", "-s", f"{name}.o", "-o", library)
 
 
 def _build_adapter(work: Path) -> None:
-    """Build adapter.wasm, which exports exactly the WASI interfaces that bootstrap.wasm imports."""
+    """Build adapter.wasm, which exports the interfaces that bootstrap.wasm needs and nodes lack."""
     wit = _run(work, _script("wasm-tools"), "component", "wit", "bootstrap.wasm")
     wanted = re.findall(r"^  import (wasi:\S+);$", wit, re.MULTILINE)
     imports = ("akshi:agent/task@0.1.0", "akshi:program/end@0.1.0")
+    exports = (*wanted, "akshi:agent/random-stream@0.1.0")
     world = "\n".join(
-        [*(f"  import {name};" for name in imports), *(f"  export {name};" for name in wanted)]
+        [*(f"  import {name};" for name in imports), *(f"  export {name};" for name in exports)]
     )
     packages = wit[wit.index("\n}\n") + 3 :] + (work / "program.wit").read_text()
     (work / "adapter.wit").write_text(
@@ -120,7 +133,7 @@ def _build_adapter(work: Path) -> None:
     _zig_cc(
         work,
         *("adapter.c", "-o", "core.wasm", f'-DV="{version[0]}"'),
-        *("-DEXACT_ALARMS", "-DNOTES_HANDLES"),
+        *("-DEXACT_ALARMS", "-DNOTES_HANDLES", "-DSEEKS_RANDOM"),
         *("-target", "wasm32-freestanding", "-nostdlib", "-Oz", "-s", "-Wl,--no-entry"),
         *("-std=gnu11", "-fno-builtin", "-Wl,-z,stack-size=8192"),
     )

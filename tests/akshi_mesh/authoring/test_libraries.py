@@ -18,6 +18,7 @@ from akshi_mesh.authoring.libraries import (
     install_libraries,
     make_environment,
     resolve,
+    unpack,
 )
 from akshi_mesh.authoring.requirements import read_requirements
 from akshi_mesh.errors import UsageError
@@ -28,7 +29,7 @@ from tests.akshi_mesh.features.agents.wheels import PURE, write_wheel
 
 pytestmark = pytest.mark.slow("extended")
 
-NATIVE = "cp314-cp314-manylinux2014_x86_64"
+NATIVE = "cp315-cp315-manylinux2014_x86_64"
 QUICK = "try:\n    from _quick import two\nexcept ImportError:\n    two = 2\n"
 STONE = "from stone.inside import hard\n"
 
@@ -244,9 +245,23 @@ def test_hashes_in_requirements_file_are_verified(agent: Path) -> None:
     assert [package.digest for package in resolve(listed(folder, line.format(digest)))] == [digest]
 
 
+def test_library_with_only_a_wheel_for_python_3_14_is_found(agent):
+    write_wheel(agent.parents[1] / "wheels", "old", NATIVE.replace("315", "314"), {"old.py": ""})
+    assert [package.name for package in resolve(listed(agent.parent, "old"))] == ["old"]
+
+
+def test_wheel_that_was_locked_for_python_3_14_is_still_installed(agent, tmp_path):
+    wheels = tmp_path / "wheels"
+    older = NATIVE.replace("315", "314")
+    write_wheel(wheels, "quick", older, {"quick.py": "# older"}, "Requires-Python: <3.15\n")
+    digest = hashlib.sha256((wheels / f"quick-1.0-{older}.whl").read_bytes()).hexdigest()
+    unpack(f"#\nquick==1.0 --hash=sha256:{digest}\n", tmp_path / "installed")
+    assert (tmp_path / "installed/quick.py").read_text() == "# older"
+
+
 def test_dependency_markers_use_agent_python_version(agent):
-    needs = """Requires-Dist: plain; python_version >= "3.13" and python_full_version == "3.14.0"
-Requires-Dist: stone; python_version < "3.14"
+    needs = """Requires-Dist: plain; python_version >= "3.13" and python_full_version == "3.15.2"
+Requires-Dist: stone; python_version < "3.15"
 """
     write_wheel(agent.parents[1] / "wheels", "web", PURE, {"web.py": ""}, needs)
     assert [package.name for package in resolve(listed(agent.parent, "web"))] == ["plain", "web"]

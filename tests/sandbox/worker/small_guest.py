@@ -34,7 +34,7 @@ COMPONENT = """(component
   (func (export "fill") (param "at" u32) (param "size" u32) (canon lift (core func $main "fill")))
   (func (export "overrun") (canon lift (core func $main "overrun")))
   (func (export "grow") (canon lift (core func $main "grow"))))
-""".replace("EMPTY", 16 * "(core instance (instantiate $empty))")
+""".replace("EMPTY", 14 * "(core instance (instantiate $empty))")
 
 
 class Guest:

@@ -53,6 +53,24 @@ def test_an_import_that_differs_is_refused(was: str, becomes: str, why: str) -> 
         check(bytes(wat2wasm(text)))
 
 
+def with_build_types(member: str, name: str = "componentize-py:init/types") -> bytes:
+    kind = '(type $kind (variant (case "a" string))) (export "kind" (type (eq $kind)))'
+    return bytes(wat2wasm(f'(component (import "{name}" (instance {kind} {member})) {RUN})'))
+
+
+def test_data_types_of_componentize_py_are_accepted() -> None:
+    check(with_build_types(""))
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [('(export "f" (func))',), ('(export "r" (type (sub resource)))',), ("", "other:init/types")],
+)
+def test_function_resource_or_other_name_is_no_build_leftover(arguments: tuple[str, ...]) -> None:
+    with pytest.raises(contract.ContractBroken, match="not part of the agent interface"):
+        check(with_build_types(*arguments))
+
+
 RUN = """
  (core module $m (memory (export "memory") 1)
    (func (export "realloc") (param i32 i32 i32 i32) (result i32) (unreachable))

@@ -24,6 +24,7 @@ import sys
 import traceback
 import zlib
 
+import wit_world
 from componentize_py_types import Err
 
 # Loaded now, so that no agent pays for them.
@@ -36,10 +37,11 @@ LOADED = """
     pickle platform posixpath pprint queue random re sched secrets selectors shlex shutil signal
     socket sqlite3 statistics string struct subprocess tempfile textwrap threading time tomllib
     types typing unicodedata urllib.parse urllib.request uuid warnings weakref xml.etree.ElementTree
-    zipfile zoneinfo
+    zipfile zoneinfo _colorize tomllib._re
     wit_world.imports.a2a wit_world.imports.database wit_world.imports.filesystem
     wit_world.imports.http_fetch wit_world.imports.inference wit_world.imports.journal
-    wit_world.imports.mcp wit_world.imports.spend wit_world.imports.task
+    wit_world.imports.mcp wit_world.imports.random_stream wit_world.imports.spend
+    wit_world.imports.task
 """
 sys.path.insert(0, os.path.dirname(__file__))  # our `ssl`: that of the library needs OpenSSL
 for module in LOADED.split():
@@ -144,6 +146,7 @@ gc.freeze()
 akshi_hash = importlib.import_module("akshi_hash")  # last: it looks at all strings that are there
 
 
+@wit_world.guest
 class WitWorld:
     """What the component exports."""
 

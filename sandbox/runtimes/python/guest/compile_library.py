@@ -8,10 +8,12 @@ import marshal
 import os
 import zlib
 
+import wit_world
+
 LIBRARY = "/python"
 # Parts that need files, threads, processes or a screen, and those for building Python itself.
 UNUSED = {
-    *("config-3.14-wasm32-wasi", "ctypes", "curses", "dbm", "ensurepip", "idlelib"),
+    *("config-3.15-wasm32-wasi", "ctypes", "curses", "dbm", "ensurepip", "idlelib"),
     *("multiprocessing", "pydoc_data", "site-packages", "tkinter", "turtledemo", "venv"),
     *("__hello__.py", "__phello__", "__pycache__", "antigravity.py", "this.py", "turtle.py"),
 }
@@ -45,6 +47,7 @@ with open(os.path.join(os.path.dirname(__file__), "library.bin"), "wb") as out:
     out.write(marshal.dumps(modules))
 
 
+@wit_world.guest
 class WitWorld:
     def run(self, task: str) -> str:
         return task
