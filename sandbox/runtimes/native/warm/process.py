@@ -195,6 +195,8 @@ class RunnerProcess(ProgramProcess):
 
     def vacate_for(self, request: ProcessRequest) -> bool:
         """Start parking tasks that are blocked on decisions, if `request` could then run here."""
+        if self._is_parking:
+            return False
         is_blocked = self._channel is not None and self._channel.is_blocked
         # A runner that was not idle may never be, so the queue waits for it only once.
         if not is_blocked or self._has_tried_vacating or not self._may_serve(request):
