@@ -90,6 +90,7 @@ class TaskRun:
         is_attended: The owner sent the message from a chat that shows confirmations, on this node
             or an unrestricted full device.
         lock_ms: How long an attempt may hold the agent's database lock, or None for no limit.
+        received_ms: The Unix time at which this node stored the task.
     """
 
     id: bytes
@@ -105,6 +106,7 @@ class TaskRun:
     numbers_logs: bool = field(default=False, kw_only=True)
     is_attended: bool = False
     lock_ms: int | None = None
+    received_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)

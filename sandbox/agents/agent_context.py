@@ -158,12 +158,15 @@ class AgentContext:
     def _key_secret(self) -> bytes:
         return self.host_context.random_bytes(KEY_BYTES)
 
-    def key_of(self, task_id: bytes) -> bytes:
+    def key_of(self, task: TaskRun) -> bytes:
         """Return the random key of a new Python task, which is the same after a failed trial.
 
         With a second draw, a task that makes a call one time in ten would do so one in a hundred.
+        The ID alone is not enough: a sender can use a pool task's ID again once its row is purged,
+        and would then know the task's random numbers in advance.
         """
-        return hashlib.blake2b(task_id, key=self._key_secret, digest_size=KEY_BYTES).digest()
+        arrival = b"%b%d" % (task.id, task.received_ms)
+        return hashlib.blake2b(arrival, key=self._key_secret, digest_size=KEY_BYTES).digest()
 
     def name_rules(self, rules: Rules) -> str:
         """Remember a snapshot of the agent's configuration, `rules`, and return a key for it.

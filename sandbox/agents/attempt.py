@@ -191,7 +191,7 @@ class Attempt:
         verdict = decide(context.agent, request, context.state(request))
         if self.check_data or not isinstance(verdict, Allow):
             return b""
-        key = self.agent_context.key_of(self.task.id)
+        key = self.agent_context.key_of(self.task)
         answer = key.hex()
         self._next = 1
         self._answers.begin_anew()

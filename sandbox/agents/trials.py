@@ -243,7 +243,7 @@ class Trials:
 
     def _frame(self, trial: Trial) -> Run:
         task = trial.task
-        key = self.agent_context.key_of(task.id)
+        key = self.agent_context.key_of(task)
         return Run(
             self.pool.limits, task_json(task), task.allows_large_uploads, is_trial=True, key=key
         )

@@ -10,6 +10,7 @@ import pytest
 import trio
 import trio.testing
 
+from akshi_mesh.features.agents.running.attempts import task_run
 from sandbox.agents import pool, trials
 from sandbox.agents.trace import Trace
 from sandbox.agents.trials import GROUP_MAX, Trials
@@ -20,6 +21,7 @@ from sandbox.ports import AttemptCancelled, AttemptCompleted, AttemptFailed, Att
 from sandbox.rules.permissions import Permissions
 from sandbox.runtimes.base import Exit
 from sandbox.runtimes.wasm.forks import ForkedWorker
+from sync.tasks.events import StartAttempt
 from tests.sandbox.fakes import FRIEND, STRANGER, spec
 from tests.sandbox.runtimes import hoarder
 
@@ -186,6 +188,20 @@ async def test_task_keeps_its_randomness_after_a_failed_trial(batch_of):
     (again,) = await batch.run(replace(batch.task(text), id=task.id))
     assert len(batch.groups) == 2
     assert text_of(again) == text_of(tried)
+
+
+async def test_task_that_is_received_again_gets_new_randomness(batch_of):
+    """A pool task's ID follows from its content, so its sender could repeat a lucky draw."""
+    batch = await batch_of(first="")
+    start = StartAttempt(bytes(32), "hostile", bytes(32), (), "", 0)
+    task = batch.task("random.random()")
+    drawn = set()
+    for received_ms in range(6):
+        received = task_run(start._replace(received_ms=received_ms), bytes(32))
+        received = replace(received, message_json=task.message_json, expires_ms=task.expires_ms)
+        drawn.update(map(text_of, await batch.run(received)))
+    assert batch.groups, "both attempts and trials have drawn"
+    assert len(drawn) == 6
 
 
 async def test_one_worker_keeps_the_order_across_trials_and_attempts(batch_of):

@@ -510,6 +510,7 @@ def task_run(
         message_json=attempt.message,
         expires_ms=attempt.expires_ms,
         lock_ms=attempt.lock_ms,
+        received_ms=attempt.received_ms,
         scope=attempt.scope,
         principal=principal_of(first, chain, token_of(client) if client else b""),
     )
