@@ -16,7 +16,7 @@ from typing import Final
 
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.approvals import operations as approvals
-from bench.batches import REAPED_S
+from bench.arena import REAPED_S
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import temporary_directory, tree_cpu_s
 from bench.node_commands import run_command
