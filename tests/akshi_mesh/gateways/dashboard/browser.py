@@ -13,8 +13,8 @@ from tests.akshi_mesh.gateways.dashboard.accessibility import violations
 from tests.promises import world
 from tests.promises.world import Node, wait_until
 
-SET_COMPOSER_POSITION = """position => {
-  for (const composer of document.querySelectorAll(".composer")) composer.style.position = position;
+SET_STICKY_POSITION = """position => {
+  for (const bar of document.querySelectorAll(".top, .composer")) bar.style.position = position;
 }"""
 # Both use the same engine, but the first draws no window.
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
@@ -92,10 +92,10 @@ def find_problems(page: Page) -> Iterator[str]:
     for size, scheme, rules in ((DESK, "light", {}), (PHONE, "dark", LOOKS)):
         page.set_viewport_size(size)
         page.emulate_media(color_scheme=scheme)
-        # At some scroll positions, the sticky message box covers part of a button in the chat.
-        page.evaluate(SET_COMPOSER_POSITION, "static")
+        # At some scroll positions, the sticky header or message box covers part of a target.
+        page.evaluate(SET_STICKY_POSITION, "static")
         report = violations(page, **rules)
-        page.evaluate(SET_COMPOSER_POSITION, "")
+        page.evaluate(SET_STICKY_POSITION, "")
         if report:
             yield f"{scheme}: {report}"
         if (wide := page.evaluate("document.documentElement.scrollWidth")) > size["width"]:

@@ -70,6 +70,11 @@ def test_conflict_is_resolved_from_home(page):
     expect(page.get_by_text("Kept the chosen value of zip")).to_be_visible()
     expect(page.get_by_role("region", name="Fields")).to_contain_text("69001")
     look(page, "kept")
+    # The stored form of that choice has hashes, and no space at which a line could break.
+    page.set_viewport_size(PHONE)
+    page.goto(f"{home_of(page)}/journals/{LONG}?show=entries")
+    expect(page.get_by_text('"seen":{"_deleted"').first).to_be_visible()
+    assert page.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
 
 
 def test_search_pages_both_ways_and_an_erasure_names_its_record(page):
