@@ -186,3 +186,14 @@ class HomeHooks:
         self.on_restore: list[Callable[[Database], Sequence[str] | None]] = []
         # Called with a backup's database, and the old and new path of a folder that agents write.
         self.on_folder_moved: list[Callable[[Database, str, str], None]] = []
+
+    def guard_new_database(self, database: Database) -> None:
+        """End approval on first use, and refuse earlier grants, because node.db was lost."""
+        database.create(self.tables())
+        # `refuse_unlisted` leaves a row, so a later start does not undo the owner's decisions.
+        if not database.value("SELECT 1 FROM grants_withdrawn"):
+            lost = frozenset({"agent_modules", "agent_paths", "mcp_pins", "store_labels"})
+            with database.transaction(fsync=True):
+                for on_loss in self.on_loss:
+                    on_loss(database, lost)
+        self.grant.refuse_unlisted(database)

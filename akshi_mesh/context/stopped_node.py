@@ -139,7 +139,7 @@ def call_offline[ResultT](
             from akshi_mesh.storage.losses import hold_lost_database
 
             hold_lost_database(home)
-            hooks.grant.refuse_unlisted(database)
+            hooks.guard_new_database(database)
         service = StoppedNode(hooks, home, read_config, database).service(operation.feature)
         with _erasing(database) if operation.erases else nullcontext():
             result: ResultT = trio.run(operation.run, service, OWNER, arguments)

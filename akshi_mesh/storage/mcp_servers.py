@@ -1,4 +1,4 @@
-"""List the configured MCP servers, for the precautions of a restore or a repair."""
+"""List the configured agents and MCP servers, for the precautions of a restore or a repair."""
 
 from contextlib import suppress
 from pathlib import Path
@@ -35,3 +35,11 @@ def configured_servers(database: Database) -> list[ConfiguredServer]:
                 is_web = server.get("world") == "web"
                 servers.append(ConfiguredServer(str(agent["name"]), name, is_exempt, is_web))
     return servers
+
+
+def configured_agents(database: Database) -> list[str]:
+    """Return the names of the agents in the same configuration as `configured_servers`."""
+    config_path = Home(Path(database.path).parent).config_path
+    with suppress(OSError, ValueError, TypeError, KeyError):
+        return [str(agent["name"]) for agent in tomli.loads(config_path.read_text())["agents"]]
+    return []

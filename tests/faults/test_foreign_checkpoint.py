@@ -93,6 +93,7 @@ def test_repair_and_recovery_keep_every_entry_and_a_consumers_progress():
         assert str(aside) in node.type("status").err
         path.write_bytes(b"not a database" * 1_000)
         assert node.must("fsck", "--repair").out.startswith("lost")
+        node.must("agents", "reload", "counter", "--approve")
         node.start()
         assert str(aside) in node.must("status").err
         append(node, TEXTS[601:])

@@ -116,7 +116,7 @@ def module_problem(spec: AgentSpec, cid: str, *, approved: str | None) -> Module
         what = "its lock or its source (which includes any subfolder that is not granted to it)"
     why = f"{what} has changed: {approved} was approved, but it is now {cid}"
     if approved == LOST_APPROVAL:
-        why = "a repair lost the approval of its code, which may have changed since"
+        why = "the approval of its code was lost, and the code may have changed since"
     return ModuleProblem(why, f"akshi-node agents reload {spec.name} --cid {cid}")
 
 

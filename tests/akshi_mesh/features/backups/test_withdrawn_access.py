@@ -4,6 +4,7 @@ import shutil
 
 import pytest
 
+from akshi_mesh.api.errors import Denied
 from akshi_mesh.commands.backups import backup_file
 from akshi_mesh.storage.hold import read_hold
 from tests.akshi_mesh.features.backups.withdrawn_access import KINDS, withdrawn_access, zero_page
@@ -82,6 +83,10 @@ def test_lost_database_revives_nothing_and_trusted_peers_still_link(access):
     owner.must("trust", "add", access.visitors["peer"].did, "--name", "peer")
     owner.process.home.database_path.unlink()
     access.start()
+    for agent in ("secret", "permission", "rule", "payments"):
+        with pytest.raises(Denied, match="approval of its code was lost"):
+            access.working([agent])
+        owner.must("agents", "reload", agent, "--approve")
     assert access.working() == {"peer"}
     assert "trust confirm" in owner.must("status").err
 

@@ -6,14 +6,16 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.config.load import load_config
+from akshi_mesh.context.stopped_node import open_database
 from akshi_mesh.features.agents.labels.store import LabelStore
 from akshi_mesh.features.agents.service import ApprovedComponents
 from akshi_mesh.features.mcp.pins import Pins, read_listing
 from akshi_mesh.features.node.salvage import take_precautions
+from akshi_mesh.process.home import Home
 from akshi_mesh.program.hook_providers import home_hooks
 from akshi_mesh.tables import TABLES
 from sandbox.agent_spec import McpServerSpec
-from sandbox.rules.labels import Label
+from sandbox.rules.labels import CLEAN, Label
 from sync.storage.database import Database
 
 AUDIT = SimpleNamespace(record=lambda _: None, note=lambda *_, **__: None)
@@ -79,3 +81,23 @@ def test_server_whose_label_is_lost_counts_as_untrusted_and_private(database):
     assert label is not None
     assert label.outside
     assert label.private
+
+
+def test_loss_of_the_whole_database_ends_first_use_once(tmp_path):
+    (tmp_path / "runtime.toml").write_text(CONFIG)
+    (tmp_path / "clerk.py").write_text("def answer(task): ...")
+    (spec,) = load_config(tmp_path / "runtime.toml", home=tmp_path).agents
+    with closing(open_database(Home(tmp_path), writes=True)) as database:  # it has no tables yet
+        home_hooks().guard_new_database(database)
+        components = ApprovedComponents(database, AUDIT, wall_ms=lambda: 1)
+        assert components.problem(spec, "changed") is not None
+        pins = Pins(database, AUDIT, me="", wall_ms=lambda: 1)
+        assert not pins.judge("clerk", SERVER, read_listing([{"name": "send"}]))[0]
+        labels = LabelStore(database)
+        assert labels.of_store("clerk", "mcp:mail").outside
+
+        components.approve("clerk", "changed")
+        labels.clear("clerk")
+        home_hooks().guard_new_database(database)  # the next start
+        assert components.problem(spec, "changed") is None
+        assert labels.of_store("clerk", "mcp:mail") == CLEAN
