@@ -8,6 +8,8 @@ SIGNED_TABLES: Final = ("journal_entries", "journal_checkpoints", "journal_subtr
 CATALOG_TABLES: Final = ("journal_names", "journal_logs")
 # These record which entries the consumers have handled, so they are in doubt once entries return.
 PROGRESS_TABLES: Final = ("consumer_handled",)
+# `rebuild_client_journals` restores the lost rows of this table from the entries.
+CLIENT_JOURNALS_TABLE: Final = "client_journals"
 # Earlier releases did not have these tables, and journals can be verified without them.
 OPTIONAL_TABLES: Final = (
     *("journal_records", "journal_record_feeds", "journal_record_runs"),

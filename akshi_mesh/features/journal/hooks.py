@@ -23,7 +23,9 @@ def _note_restore(database: Database) -> None:
 
 
 def _mark_if_lost(database: Database, tables: frozenset[str]) -> str:
-    if "client_journals" in tables:
+    from sync.journal.repair_tables import CLIENT_JOURNALS_TABLE
+
+    if CLIENT_JOURNALS_TABLE in tables:
         _mark_clients(database)
     return ""
 
