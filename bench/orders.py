@@ -254,7 +254,9 @@ def promises(arena: Arena, scale: float, rounds: int) -> tuple[Promise, ...]:
     @cache
     def restate_ms() -> Iterator[float]:
         install_restate()
-        return iter(run_isolated(__name__, round(ORDERS * scale), rounds, prefix=_WITHOUT_ROOT))
+        count = round(ORDERS * scale)
+        costs_ms: list[float] = run_isolated(__name__, count, rounds, prefix=_WITHOUT_ROOT)
+        return iter(costs_ms)
 
     def versus_restate() -> Sample:
         return Sample(_cpu_ms(arena, ours, "rule", round(ORDERS * scale)), next(restate_ms()))
