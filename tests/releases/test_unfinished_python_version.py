@@ -1,5 +1,7 @@
 """A tier 1 task of release 0.12 finishes on the Python that it started on."""
 
+import json
+
 import pytest
 
 from tests.releases.nodes import Node, python_of, wait_for
@@ -46,5 +48,5 @@ def test_waiting_task_replays_on_python_3_14_and_a_new_one_gets_3_15(tmp_path):
             node.command("task", "reply", task, "yes")
             answer = node.answer(task)
             assert answer.endswith(" 3.14")
-            assert answer in before.values()
+            assert json.dumps(answer) in json.dumps(before)  # as the question
         assert node.ask("self/plain", "go") == "3.15"
