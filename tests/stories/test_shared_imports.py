@@ -51,24 +51,36 @@ async def answer(task):
 AGENT = """
 [[agents]]
 name = "{name}"
-source = "../{source}.py"
+source = "../{source}"
 tier = 2
 limits = {{ memory_mb = 256{limits} }}
 """
 NODE = """
 from akshi_mesh.program.main import main
+from sandbox.agents import tenancy
 from sandbox.runtimes.native.warm import process
 
+tenancy.QUIET_S = 600
 process.RUNNER_ANSWER_S = 600
 process.VACANT_S = {vacant_s}
 raise SystemExit(main())
 """
 DECIDE = "akshi.approval(task.id)"
+MAILBOX = f"""
+import akshi
+
+def decide(task):
+    try: {DECIDE}
+    finally: print("released")
+"""
 
 
 def new_node(at, config, vacant_s):
     for name, source in SOURCES.items():
         (at / f"{name}.py").write_text(HEAD + source)
+    (at / "folder").mkdir()
+    (at / "folder" / "agent.py").write_text(HEAD + SOURCES["plain"])
+    (at / "folder" / "mailbox.py").write_text(MAILBOX)
     node = world.node(at, "ann", config)
     node.process.command = (sys.executable, "-I", "-c", NODE.format(vacant_s=vacant_s))
     return node
@@ -76,9 +88,10 @@ def new_node(at, config, vacant_s):
 
 @pytest.fixture(scope="module")
 def node():
-    config = AGENT.format(name="single", source="plain", limits=", workers = 1")
-    config += AGENT.format(name="coroutine", source="coroutine", limits=", workers = 1")
-    config += AGENT.format(name="pooled", source="plain", limits="")
+    config = AGENT.format(name="single", source="plain.py", limits=", workers = 1")
+    config += AGENT.format(name="coroutine", source="coroutine.py", limits=", workers = 1")
+    config += AGENT.format(name="folder", source="folder", limits=", workers = 1")
+    config += AGENT.format(name="pooled", source="plain.py", limits="")
     with world.directory() as at, world.running(node := new_node(at, config, vacant_s=600)):
         node.wait_agents_ready()
         yield node
@@ -212,6 +225,15 @@ def test_process_ends_if_a_parked_task_would_run_code_or_leave_something(node, c
         assert marks() == finished
 
 
+def test_finally_block_does_not_run_in_a_module_with_a_standard_name(node):
+    restart(node, "folder")
+    wait_parked(node, task := send(node, "import mailbox; mailbox.decide(task)", "folder"))
+    next_import, _ = imports_of(send(node, "pass", "folder"))
+    approve_all(node)
+    began, _ = imports_of(task)
+    assert began != next_import
+
+
 def test_another_sender_does_not_get_a_vacated_process(node):
     bob = world.node(node.home.parent, "bob")
     with world.running(bob):
@@ -226,7 +248,7 @@ def test_another_sender_does_not_get_a_vacated_process(node):
 
 
 def test_vacated_and_unused_processes_end_if_no_task_follows():
-    config = AGENT.format(name="pooled", source="plain", limits="")
+    config = AGENT.format(name="pooled", source="plain.py", limits="")
     with world.directory() as at, world.running(node := new_node(at, config, vacant_s=2)):
         node.wait_agents_ready()
         assert jails(node)

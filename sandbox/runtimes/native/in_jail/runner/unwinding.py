@@ -38,6 +38,7 @@ from sandbox.runtimes.native.in_jail.runner.calls import TaskUnwound, link
 
 _TOOL_ID = 4  # one of the two that Python does not reserve for debuggers and profilers
 _OWN_PACKAGES = {"akshi", "akshi_agent", "akshi_values", "wit_world", __name__.partition(".")[0]}
+_STANDARD_LIBRARY = threading.__file__.removesuffix("threading.py")
 # The instructions that pass an exception on or test its class, by the start of their names.
 _HARMLESS = (
     *("PUSH_EXC_INFO", "CHECK_E", "RERAISE", "CLEANUP_THROW", "CALL_INTRINSIC", "END_ASYNC_FOR"),
@@ -124,9 +125,12 @@ def _guarded() -> Iterator[None]:
 
 
 def _check_instruction(code: CodeType, offset: int) -> object:
-    package = sys._getframe(1).f_globals.get("__name__", "").partition(".")[0]
-    is_standard = package in sys.stdlib_module_names or package.startswith("namedtuple_")
-    if is_standard or package in _OWN_PACKAGES:
+    module = sys._getframe(1).f_globals
+    package = module.get("__name__", "").partition(".")[0]
+    file = module.get("__file__", _STANDARD_LIBRARY)  # a frozen module may have none
+    # The agent's own `mailbox.py` or `calendar.py` hides the standard module of that name.
+    is_standard = package in sys.stdlib_module_names and file.startswith(_STANDARD_LIBRARY)
+    if is_standard or package.startswith("namedtuple_") or package in _OWN_PACKAGES:
         return sys.monitoring.DISABLE
     if not dis.opname[code.co_code[offset]].startswith(_HARMLESS):
         _exit()
