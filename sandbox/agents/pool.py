@@ -33,6 +33,8 @@ BACKOFF_S_MAX = 300.0
 IDLE_S = 120.0  # idle time before resting; a Python agent repeats its imports on waking
 FORK_IDLE_S = 2.0  # a fork is cheap to replace, so it is only kept for a burst of tasks
 IDLE_EXTRA = 2  # warm workers for other originators, besides `workers`
+# Tasks that wait for a server overlap and then end together, and the next ones need their forks.
+IDLE_FORKS_MAX = 16
 # Workers are recycled after this many tasks, because wasmtime-py leaks 48 bytes for each `result`
 # that a guest returns.
 WORKER_TASKS_MAX = 20_000
@@ -158,6 +160,7 @@ class WorkerPool:
                 await trio.sleep_until(oldest.idle_since_s + FORK_IDLE_S)
                 if oldest in self._warm:
                     _end_fork(oldest.worker)
+                    self._trim_warm()
 
     def _rest(self) -> None:
         self.is_resting = True
@@ -180,7 +183,7 @@ class WorkerPool:
         Raises:
             AgentUnavailable: the agent has stopped.
         """
-        for warm in self._warm:
+        for warm in reversed(self._warm):  # so that the forks that are not needed end
             if warm.whose == whose or self.spec.share_originators:
                 self._warm.remove(warm)
                 if warm.whose != whose:  # a restored fork never serves a second caller
@@ -228,7 +231,12 @@ class WorkerPool:
         self._warm.append(replace(lease, served=served, idle_since_s=trio.current_time()))
         if _has_fork(lease.worker):
             self._fork_returned.notify()
-        warm_max = self.spec.workers + IDLE_EXTRA
+        self._trim_warm()
+
+    def _trim_warm(self) -> None:
+        """Dismiss the workers that have been idle longest, if there are too many."""
+        forks = sum(_has_fork(warm.worker) for warm in self._warm)
+        warm_max = max(self.spec.workers + IDLE_EXTRA, min(forks, IDLE_FORKS_MAX))
         if len(self._warm) > warm_max:
             evictable = [warm for warm in self._warm if not _is_pinned(warm.worker)]
             for warm in evictable[:-warm_max]:

@@ -35,7 +35,7 @@ def running_pool(*names):
         source.parent.mkdir()
         source.write_text(CLERK)
         limits = "workers = 1\nwall_clock_s = 600"
-        config = world.agent("clerk", source, capabilities=["journal"], limits=limits)
+        config = world.agent("clerk", source, capabilities=["journal", "inference"], limits=limits)
         member = world.node(folder, "member", config)
         senders = [world.node(folder, name) for name in names]
         with world.running(member, *senders):
@@ -80,6 +80,14 @@ def test_slow_tasks_after_a_streak_keep_their_order_and_let_another_sender_in():
         lines = printed(member)
         assert [line for line in lines if line != "other"] == texts
         assert lines.index("other") <= before + 9, "at most the prefetched tasks and one more"
+
+
+def test_tried_task_has_the_label_of_an_ordinary_one():
+    with running_pool("ann") as (member, ann):
+        task_ids = [ann.ask("member/clerk", text)["id"] for text in ("quick", "slow")]
+        tried, ordinary = (member.must("task", "get", id, "--json").objects[0] for id in task_ids)
+        assert tried["label"] == ordinary["label"]
+        assert "peer:ann" in json.dumps(tried["label"])
 
 
 def test_kills_of_both_nodes_during_groups_lose_and_repeat_nothing(tmp_path):

@@ -2,10 +2,13 @@
 
 import json
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
+import trio
 
 from sandbox.agents import pool
+from sandbox.hostcall import Run
 from sandbox.ports import AttemptParked
 from tests.sandbox.fakes import FRIEND, STRANGER, spec
 from tests.sandbox.runtimes import hoarder
@@ -51,6 +54,25 @@ async def test_shared_worker_gets_a_new_fork_for_another_sender(hoarding):
         await run(world, f"secret-{'abc'[number] * 3}", number, sender)
         forks += idle_forks(world)
     assert len(set(forks)) == 3
+
+
+async def test_forks_of_overlapping_tasks_are_all_kept_until_they_are_idle(hoarding):
+    world = await hoarding()
+    workers = world.supervisor._runners["hostile"]._pool
+    await run(world, "secret-ann", 1)
+    leases = [await workers.lease("ann") for _ in range(8)]
+    for lease in leases:
+        await lease.worker.send(Run(workers.limits, "{}"))
+    for lease in leases:
+        lease.worker._template.room.keep_idle(lease.worker)
+        workers.give_back(lease, is_reusable=True)
+    assert len(idle_forks(world)) == 9
+    with patch.object(pool, "FORK_IDLE_S", 0):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(workers.end_idle_forks)
+            await world.wait_until(lambda: not idle_forks(world))
+            nursery.cancel_scope.cancel()
+    assert len(workers._warm) == 1 + pool.IDLE_EXTRA
 
 
 async def test_idle_fork_ends(hoarding, monkeypatch):

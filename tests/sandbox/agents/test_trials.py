@@ -252,6 +252,22 @@ async def test_tasks_behind_a_slow_one_return_to_the_queue_of_the_node(batch_of)
     assert not batch.agent.is_busy
 
 
+async def test_task_stays_short_while_its_worker_gets_no_cpu(batch_of, monkeypatch):
+    receive = ForkedWorker.receive
+
+    async def receive_late(worker):
+        await trio.sleep(0.3)
+        return await receive(worker)
+
+    batch = await batch_of(first="")
+    leases = []
+    monkeypatch.setattr(Trials, "note_attempt", lambda _trials, lease, _end: leases.append(lease))
+    monkeypatch.setattr(ForkedWorker, "receive", receive_late)
+    await batch.run("time.time()")
+    (lease,) = leases
+    assert lease.work_s <= lease.computed_s - 0.5, "at least two frames were late"
+
+
 @pytest.mark.parametrize("cancelled", [0, 1])
 async def test_task_that_is_cancelled_in_a_group_has_no_result(batch_of, cancelled):
     batch = await batch_of()

@@ -15,6 +15,8 @@ from sync.tasks.events import (
     PeerHello,
     ProgressMade,
     RightsChanged,
+    SlotsFreed,
+    TasksPutBack,
     TrustLost,
 )
 from sync.tasks.lists import CLIENT_ROWS, MS_MAX, OfClient, TaskLists
@@ -243,6 +245,25 @@ def test_slots_are_honoured_and_agents_do_not_wait_for_each_other(ann: Node, bob
     assert list(bob.running) == [*echo[:2], other]
     bob.finish(echo[0])
     assert list(bob.running) == [echo[1], other, echo[2]]
+
+
+def test_tasks_that_are_put_back_start_again_in_order_unless_cancelled(
+    ann: Node, bob: Node
+) -> None:
+    linked(ann, bob)
+    first, second, third, _ = (ann.submit(bob) for _ in range(4))
+    deliver(ann, bob)
+    bob.policy.slots = lambda _agent: 3
+    bob.handle(SlotsFreed("echo"))
+    assert bob.begun == [first, second, third]
+    bob.tasks._store.received.set_cancel(second, "no longer needed")
+    bob.policy.slots = lambda _agent: 1
+    bob.running.clear()
+    bob.handle(TasksPutBack((third, second, first)))
+    assert list(bob.running) == [first]
+    assert [state(bob, second), state(bob, third)] == [TaskState.CANCELED, TaskState.SUBMITTED]
+    bob.finish(first)
+    assert list(bob.running) == [third]
 
 
 def test_a_stopped_agent_keeps_its_queue(ann: Node, bob: Node) -> None:
