@@ -36,8 +36,8 @@ from sandbox.agents.pausing import may_ever_pause
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.prefetch import RunTimes
 from sandbox.agents.result_batches import BATCH_TASKS_MIN, ResultBatches
-from sandbox.agents.task_queue import Intent, TaskQueue
-from sandbox.agents.trials import GROUP_BYTES_MAX, GROUP_MAX, Trials, may_have_trials, size_of
+from sandbox.agents.task_queue import TaskIntent, TaskQueue
+from sandbox.agents.trials import GROUP_BYTES_MAX, GROUP_MAX, TaskTrials, may_have_trials, size_of
 from sandbox.agents.worker_lease import Slots, WorkerLease, slots_of
 from sandbox.agents.worker_session import KillReason, WorkerBroken, WorkerSession
 from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
@@ -104,7 +104,7 @@ class AgentTasks:
         self._audit = audit
         self._queue = TaskQueue(slots_of(spec), on_room)
         self._slots = self._queue.slots
-        self.trials = Trials(agent_context, pool, self._queue, audit, self._put_back)
+        self.trials = TaskTrials(agent_context, pool, self._queue, audit, self._put_back)
         self._turn = Slots(1)  # exclusive access to the database and journal
         self._leasing = Leasing(
             pool, self._queue, turn=self._turn, pauses=pauses, draft=self.draft, codes=codes
@@ -138,14 +138,14 @@ class AgentTasks:
             if len(queue.intents) >= self.task_slots and is_new_task(self._ports, task):
                 return AttemptPutBack()
             queue.ahead[task.id] = task
-        queue.intents[task.id] = Intent.RUN
+        queue.intents[task.id] = TaskIntent.RUN
         if '"contextId"' in task.message_json:  # a false match only prevents a batch
             self._in_conversation.add(task.id)
             self.batches.release_short()
         began_s = trio.current_time()
         try:
             outcome = await self._trial_or_attempts(task, began_s, is_begun=is_begun)
-            if queue.intents[task.id] is Intent.PUT_BACK:
+            if queue.intents[task.id] is TaskIntent.PUT_BACK:
                 return AttemptPutBack()
         except AgentUnavailable:
             outcome = self._not_run()
@@ -335,7 +335,7 @@ class AgentTasks:
             if session := self.sessions.get(task_id):  # a later attempt finds out by itself
                 session.attempt.context.cleanup.interrupt()
             return True
-        self._queue.intents[task_id] = Intent.CANCEL
+        self._queue.intents[task_id] = TaskIntent.CANCEL
         if session := self.sessions.get(task_id):
             session.attempt.cancel(grace_s=CANCEL_GRACE_S)
             self._worker_leases[task_id].cancel()

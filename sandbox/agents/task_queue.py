@@ -10,7 +10,7 @@ from sandbox.agents.worker_lease import Slots
 from sandbox.ports import TaskRun
 
 
-class Intent(Enum):
+class TaskIntent(Enum):
     """What should become of an accepted task."""
 
     RUN = auto()
@@ -31,7 +31,7 @@ class TaskQueue:
     def __init__(self, slots: int, on_room: Callable[[], None]) -> None:
         self.on_room = on_room
         self.slots = Slots(slots)
-        self.intents: dict[bytes, Intent] = {}
+        self.intents: dict[bytes, TaskIntent] = {}
         self.overlapping: set[bytes] = set()
         self.ahead: dict[bytes, TaskRun] = {}
         self._waits: dict[bytes, trio.CancelScope] = {}
@@ -42,7 +42,7 @@ class TaskQueue:
         return len(self.intents) - len(self.overlapping)
 
     def is_cancelled(self, task_id: bytes) -> bool:
-        return self.intents[task_id] is not Intent.RUN
+        return self.intents[task_id] is not TaskIntent.RUN
 
     def overlap(self, task_id: bytes) -> None:
         if task_id not in self.overlapping:
@@ -81,6 +81,6 @@ class TaskQueue:
         """Return the new tasks in `ahead` to the node's queue, except for the first `keep`."""
         for task in list(self.ahead.values())[keep:]:
             if not self.is_cancelled(task.id) and is_new(task):
-                self.intents[task.id] = Intent.PUT_BACK
+                self.intents[task.id] = TaskIntent.PUT_BACK
                 self.slots.give_back(task.id)
                 self.wake(task.id)

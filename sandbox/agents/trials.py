@@ -65,7 +65,7 @@ def may_have_trials(spec: AgentSpec) -> bool:
 
 
 @dataclass(slots=True, eq=False)
-class Trial:
+class TaskTrial:
     """A task's wait for its trial, and what the trial has shown."""
 
     task: TaskRun
@@ -74,7 +74,7 @@ class Trial:
 
 
 @dataclass(eq=False, repr=False)
-class Trials:
+class TaskTrials:
     """Decides when one agent's tasks are tried, and runs their groups."""
 
     agent_context: AgentContext
@@ -87,8 +87,8 @@ class Trials:
         self.groups: dict[trio.CancelScope, str] = {}  # the running ones, with their requesters
         self._group_ended = Signal()
         self._node = self.agent_context.host_context
-        self._trials: dict[bytes, Trial] = {}
-        self._open: dict[str, list[Trial]] = {}  # by requester, the trials that others may join
+        self._trials: dict[bytes, TaskTrial] = {}
+        self._open: dict[str, list[TaskTrial]] = {}  # by requester, the trials that others may join
         self._last_fuel = 0
         self._streak = 0
         self._needed = STREAK_MIN
@@ -146,7 +146,7 @@ class Trials:
 
         Return None if the task needs an attempt. A cancellation ends the wait.
         """
-        trial = self._trials[task.id] = Trial(task)
+        trial = self._trials[task.id] = TaskTrial(task)
         waiting = self._open.setdefault(whose, [])
         waiting.append(trial)
         try:
@@ -167,11 +167,11 @@ class Trials:
                 del self._open[whose]
         return trial.outcome
 
-    def _should_gather(self, whose: str, waiting: list[Trial]) -> bool:
+    def _should_gather(self, whose: str, waiting: list[TaskTrial]) -> bool:
         """Return whether the requester's fork is busy, and `waiting` is not worth a second one."""
         return whose in self.groups.values() and len(waiting) * self._last_fuel < TRIAL_FUEL
 
-    def _take_group(self, leader: Trial, waiting: list[Trial]) -> list[Trial]:
+    def _take_group(self, leader: TaskTrial, waiting: list[TaskTrial]) -> list[TaskTrial]:
         """Remove the leader and the oldest other tasks that fit from `waiting`."""
         count_max = min(GROUP_MAX, GROUP_FUEL // max(1, self._last_fuel))
         waiting.remove(leader)
@@ -186,7 +186,7 @@ class Trials:
                 group.append(trial)
         return group
 
-    async def _lead(self, group: list[Trial], whose: str) -> None:
+    async def _lead(self, group: list[TaskTrial], whose: str) -> None:
         """Run a group in the slot of its first task."""
         slots = self.queue.slots
         scope = trio.CancelScope()
@@ -211,7 +211,9 @@ class Trials:
             for trial in group:
                 self.queue.wake(trial.task.id)
 
-    async def _run_group(self, lease: Lease, group: list[Trial], scope: trio.CancelScope) -> None:
+    async def _run_group(
+        self, lease: Lease, group: list[TaskTrial], scope: trio.CancelScope
+    ) -> None:
         """Give an outcome to each task, up to the first one that needs an attempt."""
         worker = lease.worker
         began_s = trio.current_time()
@@ -241,7 +243,7 @@ class Trials:
             lease.served += len(group) - 1
             self.pool.give_back(lease, is_reusable=group[-1].outcome is not None)
 
-    def _frame(self, trial: Trial) -> Run:
+    def _frame(self, trial: TaskTrial) -> Run:
         task = trial.task
         key = self.agent_context.key_of(task)
         return Run(
@@ -249,7 +251,7 @@ class Trials:
         )
 
     def _complete(
-        self, trial: Trial, lease: Lease, lines: list[WriteLog], end: GuestReturned
+        self, trial: TaskTrial, lease: Lease, lines: list[WriteLog], end: GuestReturned
     ) -> bool:
         """Record a trial as an attempt would have. Return False if it needs an attempt instead."""
         outcome = outcome_of_result(end.text)

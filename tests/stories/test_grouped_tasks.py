@@ -86,8 +86,8 @@ def test_tried_task_has_the_label_of_an_ordinary_one():
     with running_pool("ann") as (member, ann):
         task_ids = [ann.ask("member/clerk", text)["id"] for text in ("quick", "slow")]
         tried, ordinary = (member.must("task", "get", id, "--json").objects[0] for id in task_ids)
-        assert tried["label"] == ordinary["label"]
-        assert "peer:ann" in json.dumps(tried["label"])
+        assert tried["labels"] == ordinary["labels"]
+        assert "peer:ann" in json.dumps(tried["labels"])
 
 
 def test_kills_of_both_nodes_during_groups_lose_and_repeat_nothing(tmp_path):

@@ -13,7 +13,7 @@ import trio.testing
 from akshi_mesh.features.agents.running.attempts import task_run
 from sandbox.agents import pool, trials
 from sandbox.agents.trace import Trace
-from sandbox.agents.trials import GROUP_MAX, Trials
+from sandbox.agents.trials import GROUP_MAX, TaskTrials
 from sandbox.agents.worker_session import EXPIRED
 from sandbox.audit import AuditEvent
 from sandbox.hostcall import TRIAL_LINES_MAX
@@ -48,7 +48,7 @@ class Batch:
         self.pids = []
         self.on_group = lambda _tasks: None
         self._number = 0
-        run_group = Trials._run_group
+        run_group = TaskTrials._run_group
 
         async def record(trials, lease, group, scope):
             self.groups.append([trial.task for trial in group])
@@ -56,7 +56,7 @@ class Batch:
             await run_group(trials, lease, group, scope)
             self.pids.append(lease.worker.pid)
 
-        monkeypatch.setattr(Trials, "_run_group", record)
+        monkeypatch.setattr(TaskTrials, "_run_group", record)
 
     def task(self, text, sender=FRIEND, **facts):
         self._number += 1
@@ -261,7 +261,9 @@ async def test_task_stays_short_while_its_worker_gets_no_cpu(batch_of, monkeypat
 
     batch = await batch_of(first="")
     leases = []
-    monkeypatch.setattr(Trials, "note_attempt", lambda _trials, lease, _end: leases.append(lease))
+    monkeypatch.setattr(
+        TaskTrials, "note_attempt", lambda _trials, lease, _end: leases.append(lease)
+    )
     monkeypatch.setattr(ForkedWorker, "receive", receive_late)
     await batch.run("time.time()")
     (lease,) = leases
