@@ -18,7 +18,7 @@ from sandbox.worker.channel import Channel
 from sandbox.worker.guest import Guest, WasmEngine
 
 # The hash of the bundled runtime component, as in examples/agents.lock.
-RUNTIME_SHA256: Final = "7cd2be50d8d3246490829c659c9fcb793da57e335c1386c1d05a6d833e5e9632"
+RUNTIME_SHA256: Final = "282360496d2b312a347fdaf03ae1a9e9d27083737dc6d00756a93a7e26b9ebe8"
 
 
 def jail_for_compiling(wasm: bytes) -> confine.Jail:

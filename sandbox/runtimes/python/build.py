@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from sandbox.runtimes.python.bindings import naming_options
-from sandbox.runtimes.python.patches import freeze_globals, stop_collector_clock
+from sandbox.runtimes.python.patches import adapt_interpreter, freeze_globals
 from sandbox.wasi.build import never
 from sandbox.worker.settings import RUNTIME_MEMORIES
 
@@ -69,7 +69,7 @@ def build(work: Path) -> bytes:
     _run(work, wasm_tools, "strip", "--all", "runtime.wasm", "-o", "runtime.wasm")
     text = _run(work, wasm_tools, "print", "runtime.wasm")
     check_restorable(text)
-    (work / "runtime.wat").write_text(stop_collector_clock(freeze_globals(text)))
+    (work / "runtime.wat").write_text(adapt_interpreter(freeze_globals(text)))
     _run(work, wasm_tools, "parse", "runtime.wat", "-o", "runtime.wasm")
     _run(work, wasm_tools, "validate", "runtime.wasm")
     return (work / "runtime.wasm").read_bytes()

@@ -141,3 +141,20 @@ async def test_calls_overlap_where_threads_and_coroutines_would(python):
         found[case] = text, round((host.now_ms - Host.now_ms) / 1_000)
     worker.close()
     assert found == EXPECTED
+
+
+@pytest.mark.parametrize("wait", ["lock.acquire(timeout=5)", "queue.SimpleQueue().get(timeout=5)"])
+async def test_timed_wait_that_no_thread_can_end_sleeps_until_its_timeout(python, wait):
+    source = f"""import contextlib, queue, threading
+def answer(task):
+    lock = threading.Lock()
+    lock.acquire()
+    with contextlib.suppress(queue.Empty):
+        assert not {wait}
+    return "timed out"
+"""
+    worker = await python.worker(source)
+    host = Host()
+    assert await python.run(worker, "", host) == "timed out"
+    assert host.now_ms - Host().now_ms == 5_000
+    worker.close()
