@@ -18,6 +18,9 @@ from sandbox.pacing.time_slice import time_slice
 )
 def test_slice_counts_cpu_time_up_to_a_limit_on_the_wall_clock(cpu_s, wall_s, is_over):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(time, "thread_time", iter([10, 10 + cpu_s]).__next__)
-        patch.setattr(time, "perf_counter", iter([70, 70 + wall_s]).__next__)
-        assert time_slice(1)() is is_over
+        patch.setattr(time, "thread_time", lambda: 10)
+        patch.setattr(time, "perf_counter", lambda: 70)
+        is_late = time_slice(1)
+        patch.setattr(time, "thread_time", lambda: 10 + cpu_s)
+        patch.setattr(time, "perf_counter", lambda: 70 + wall_s)
+        assert is_late() is is_over
