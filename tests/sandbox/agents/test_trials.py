@@ -16,8 +16,15 @@ from sandbox.agents.trace import Trace
 from sandbox.agents.trials import GROUP_MAX, TaskTrials
 from sandbox.agents.worker_session import EXPIRED
 from sandbox.audit import AuditEvent
-from sandbox.hostcall import TRIAL_LINES_MAX
-from sandbox.ports import AttemptCancelled, AttemptCompleted, AttemptFailed, AttemptPutBack
+from sandbox.gate import read_request, whole
+from sandbox.hostcall import KEY_BYTES, KEY_CALL, TRIAL_LINES_MAX
+from sandbox.ports import (
+    AttemptCancelled,
+    AttemptCompleted,
+    AttemptFailed,
+    AttemptPutBack,
+    RememberedAnswer,
+)
 from sandbox.rules.permissions import Permissions
 from sandbox.runtimes.base import Exit
 from sandbox.runtimes.wasm.forks import ForkedWorker
@@ -202,6 +209,24 @@ async def test_task_that_is_received_again_gets_new_randomness(batch_of):
         drawn.update(map(text_of, await batch.run(received)))
     assert batch.groups, "both attempts and trials have drawn"
     assert len(drawn) == 6
+
+
+async def test_task_with_stored_calls_is_replayed_instead_of_tried(batch_of):
+    batch = await batch_of()
+    task = batch.task("random.random()")
+    stored = RememberedAnswer(read_request(KEY_CALL).hash, whole(bytes(KEY_BYTES).hex()))
+    batch.world.node.state.calls[task.id, 0] = stored
+    (outcome,) = await batch.run(task)
+    assert isinstance(outcome, AttemptCompleted)
+    assert not batch.groups
+
+
+async def test_task_that_was_dispatched_before_the_trials_ended_is_put_back(batch_of):
+    batch = await batch_of(has_workers=True)
+    batch.agent.tasks.run_times.expected_s = 60.0
+    batch.agent.tasks.trials.end()
+    first, late = await batch.run("1", "2")
+    assert (text_of(first), late) == ("1", AttemptPutBack())
 
 
 async def test_one_worker_keeps_the_order_across_trials_and_attempts(batch_of):
