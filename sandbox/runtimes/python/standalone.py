@@ -23,7 +23,7 @@ while names := sys.modules.keys() - seen:
 if hasattr(wit_world, "guest"):  # before 0.26, componentize-py finds the class by its name
     wit_world.guest(WitWorld)
 """
-_CLOCK_STUB: Final = b"wit-component:adapter:wasi:clocks/monotonic-clock@"  # the module's name
+_CLOCK_STUB: Final = b"\x03now\0\0\x0aresolution\0\x01\x12subscribe-"  # the stub module's exports
 _CORE_MODULE: Final = 1  # the ID of its section
 # The stub's code section, up to the end of `now`, which is the first of its four functions.
 _TRAPS: Final = bytes.fromhex("0a 11 04  03 00 00 0b")  # unreachable
