@@ -65,6 +65,23 @@ class Host:
         return json.dumps(answer)
 
 
+class SameHost(Host):
+    def answers(self, call):
+        self.functions.append(call.function)
+        return [Answer(call.number, "07" * 32 if call.function == "task.random" else "5")]
+
+
+async def frames_of(python, worker, text):
+    host = SameHost()
+    await python.begin(worker, text)
+    frames = [await worker.receive()]
+    while isinstance(frames[-1], Call):
+        for answer in host.answers(frames[-1]):
+            await worker.send(answer)
+        frames.append(await worker.receive())
+    return frames
+
+
 @dataclass
 class PythonWorld:
     folder: Path

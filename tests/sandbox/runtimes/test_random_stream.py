@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.sandbox.runtimes.test_restored_forks import SameHost, frames_of
+from tests.sandbox.runtimes.python_world import SameHost, frames_of
 
 pytestmark = pytest.mark.slow("processes")
 

@@ -7,10 +7,10 @@ import pytest
 import trio
 import trio.testing
 
-from sandbox.hostcall import Answer, Call
+from sandbox.hostcall import Call
 from sandbox.runtimes.wasm import runtime as wasm_runtime
 from tests.sandbox.runtimes import hoarder
-from tests.sandbox.runtimes.python_world import Host
+from tests.sandbox.runtimes.python_world import Host, frames_of
 
 pytestmark = pytest.mark.slow("processes")
 
@@ -58,23 +58,6 @@ async def test_trap_is_not_explained_by_the_warning_of_an_earlier_task(python):
     assert worker.has_fork
     assert "secret-bob" not in await python.run(worker, f"secret-cyd {trap}")
     worker.close()
-
-
-class SameHost(Host):
-    def answers(self, call):
-        self.functions.append(call.function)
-        return [Answer(call.number, "07" * 32 if call.function == "task.random" else "5")]
-
-
-async def frames_of(python, worker, text):
-    host = SameHost()
-    await python.begin(worker, text)
-    frames = [await worker.receive()]
-    while isinstance(frames[-1], Call):
-        for answer in host.answers(frames[-1]):
-            await worker.send(answer)
-        frames.append(await worker.receive())
-    return frames
 
 
 async def test_restored_fork_repeats_the_calls_answer_and_fuel_of_a_new_one(python):
