@@ -53,6 +53,7 @@ class Batch:
         self.agent = world.supervisor.agent("hostile")
         self.groups = []  # the tasks of each
         self.pids = []
+        self.kept_forks = []  # whether each group left its fork alive
         self.on_group = lambda _tasks: None
         self._number = 0
         run_group = TaskTrials._run_group
@@ -62,6 +63,7 @@ class Batch:
             self.on_group(self.groups[-1])
             await run_group(trials, lease, group, scope)
             self.pids.append(lease.worker.pid)
+            self.kept_forks.append(lease.worker.has_fork)
 
         monkeypatch.setattr(TaskTrials, "_run_group", record)
 
@@ -185,6 +187,13 @@ async def test_task_that_raises_in_a_group_fails_alone(batch_of):
     first, failed, last = await batch.run("1", "1 / 0", "3")
     assert (text_of(first), text_of(last)) == ("1", "3")
     assert (failed.code, failed.is_bug) == ("guest-error", True)
+
+
+async def test_fork_with_unread_results_ends_with_its_group(batch_of):
+    batch = await batch_of()
+    await batch.run("1", "2")
+    await batch.run("1", "1 / 0", "3")
+    assert batch.kept_forks == [True, False]
 
 
 async def test_task_keeps_its_randomness_after_a_failed_trial(batch_of):
