@@ -28,14 +28,14 @@ def answer(task):
 
 
 @contextmanager
-def running_pool(*names):
+def running_pool(*names, capabilities=("journal",)):
     """Yield the only member of a pool `@gpu`, whose agent has one worker, and its senders."""
     with world.directory() as folder:
         source = folder / "clerk" / "clerk.py"
         source.parent.mkdir()
         source.write_text(CLERK)
         limits = "workers = 1\nwall_clock_s = 600"
-        config = world.agent("clerk", source, capabilities=["journal", "inference"], limits=limits)
+        config = world.agent("clerk", source, capabilities=list(capabilities), limits=limits)
         member = world.node(folder, "member", config)
         senders = [world.node(folder, name) for name in names]
         with world.running(member, *senders):
@@ -83,7 +83,7 @@ def test_slow_tasks_after_a_streak_keep_their_order_and_let_another_sender_in():
 
 
 def test_tried_task_has_the_label_of_an_ordinary_one():
-    with running_pool("ann") as (member, ann):
+    with running_pool("ann", capabilities=("journal", "inference")) as (member, ann):
         task_ids = [ann.ask("member/clerk", text)["id"] for text in ("quick", "slow")]
         tried, ordinary = (member.must("task", "get", id, "--json").objects[0] for id in task_ids)
         assert tried["labels"] == ordinary["labels"]
@@ -92,21 +92,23 @@ def test_tried_task_has_the_label_of_an_ordinary_one():
 
 def test_kills_of_both_nodes_during_groups_lose_and_repeat_nothing(tmp_path):
     texts = [f"write {number}" if number % 97 == 0 else f"quick {number}" for number in range(600)]
-    inputs = tmp_path / "inputs.txt"
-    inputs.write_text("".join(f"{text}\n" for text in texts))
-    output = tmp_path / "results.jsonl"
     with running_pool("ann") as (member, ann):
-        arguments = ["task", "map", "@gpu/clerk", str(inputs), "--output", str(output)]
 
         def completed():
             (agent,) = member.must("agents", "list", "--json").objects
             return agent["tasks_completed"]
 
-        for victims in ([member], [ann], [member, ann]):
-            target = completed() + 100
+        # Each kill has its own batch, because a fast machine may finish one before the kill.
+        for number, victims in enumerate(([member], [ann], [member, ann])):
+            batch = texts[number::3]
+            inputs = tmp_path / f"inputs-{number}.txt"
+            inputs.write_text("".join(f"{text}\n" for text in batch))
+            output = tmp_path / f"results-{number}.jsonl"
+            arguments = ["task", "map", "@gpu/clerk", str(inputs), "--output", str(output)]
+            target = completed() + 50
             command = Fork([*COMMAND, *arguments, "--home", str(ann.home)], stderr=subprocess.PIPE)
             try:
-                world.wait_until(lambda target=target: completed() >= target, "100 more results")
+                world.wait_until(lambda target=target: completed() >= target, "50 more results")
                 address = member.address
                 for node in victims:
                     node.process.kill()
@@ -115,8 +117,8 @@ def test_kills_of_both_nodes_during_groups_lose_and_repeat_nothing(tmp_path):
                 command.communicate()
             for node in victims:
                 node.start(listen=address) if node is member else node.start()
-        ann.must(*arguments)
-        results = [json.loads(line)["text"] for line in output.read_text().splitlines()]
-        assert results == [f"done {text}" for text in texts]
+            ann.must(*arguments)
+            results = [json.loads(line)["text"] for line in output.read_text().splitlines()]
+            assert results == [f"done {text}" for text in batch]
         entries = member.must("journal", "read", "clerk", "--json").objects
         assert sorted(entry["text"] for entry in entries) == sorted(texts[::97])
