@@ -104,7 +104,7 @@ class AgentTasks:
         self._audit = audit
         self._queue = TaskQueue(slots_of(spec), on_room)
         self._slots = self._queue.slots
-        self.trials = TaskTrials(agent_context, pool, self._queue, audit, self._put_back)
+        self.trials = TaskTrials(agent_context, pool, self._queue, audit, pauses, self._put_back)
         self._turn = Slots(1)  # exclusive access to the database and journal
         self._leasing = Leasing(
             pool, self._queue, turn=self._turn, pauses=pauses, draft=self.draft, codes=codes

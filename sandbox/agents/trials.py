@@ -10,7 +10,8 @@ session, and be dropped if it needs one:
 
 The fork is restored after each task, as always. Trials begin after a streak of attempts that would
 have been successful trials, and end with the first task that is not. A failed trial costs a fork,
-so each end doubles the streak that is needed.
+so an early end doubles the streak that is needed. An end after STREAK_PAYING successes resets it,
+so that an agent keeps its trials if only a few of its tasks fail or make calls.
 
 While trials are on, the agent takes GROUP_MAX tasks ahead. If those then turn out to be slow, they
 would keep other senders waiting, so `on_end` lets the agent put them back into the node's queue.
@@ -28,6 +29,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent_audit import AgentAudit
 from sandbox.agents.agent_context import AgentContext
 from sandbox.agents.attempt import Attempt
+from sandbox.agents.pauses import Pauses
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.agents.task_queue import TaskQueue
 from sandbox.agents.worker_lease import WorkerLease
@@ -54,7 +56,9 @@ GROUP_FUEL: Final = 100_000_000
 GROUP_S_MAX: Final = 10.0  # fuel does not bound the time of an instruction that copies memory
 TASK_S_MIN: Final = 0.000_3  # with its restore; the node does not look for results any sooner
 STREAK_MIN: Final = 2
-STREAK_MAX: Final = 1_024  # a streak of this length also forgives all failed trials
+STREAK_MAX: Final = 1_024
+# This many successes save about what the end of the trials costs: a fork, and the tasks put back.
+STREAK_PAYING: Final = 16
 # A task that a pool has assigned cannot move, so old successes must not attract a whole group.
 OFFER_S: Final = 10.0
 
@@ -81,6 +85,7 @@ class TaskTrials:
     pool: WorkerPool
     queue: TaskQueue
     audit: AgentAudit
+    pauses: Pauses
     on_end: Callable[[], None]
 
     def __post_init__(self) -> None:
@@ -123,18 +128,17 @@ class TaskTrials:
         self._last_fuel = fuel
         self._streak += 1
         self._succeeded_s = trio.current_time()
-        if self._streak > STREAK_MAX:
-            self._needed = STREAK_MIN
 
     def end(self) -> None:
         """Stop the running groups, and try no task until there is a new streak."""
         was_on = self.are_on
+        has_paid = self._streak >= self._needed + STREAK_PAYING
         self._streak = 0
         self._open.clear()
         for group in self.groups:
             group.cancel()
         if was_on:
-            self._needed = min(2 * self._needed, STREAK_MAX)
+            self._needed = STREAK_MIN if has_paid else min(2 * self._needed, STREAK_MAX)
             self.on_end()
 
     def cancel(self, task_id: bytes) -> None:
@@ -157,7 +161,8 @@ class TaskTrials:
                     await self._group_ended.watch().wait()
                 if trial.group is not None:  # another task has taken it along, and will wake it
                     await trio.sleep_forever()
-            if trial.group is None and self.are_on and not self.queue.is_cancelled(task.id):
+            may_run = not (self.pauses.is_paused or self.queue.is_cancelled(task.id))
+            if trial.group is None and self.are_on and may_run:
                 await self._lead(self._take_group(trial, waiting), whose)
         finally:
             del self._trials[task.id]

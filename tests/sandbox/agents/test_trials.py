@@ -12,6 +12,7 @@ import trio.testing
 
 from akshi_mesh.features.agents.running.attempts import task_run
 from sandbox.agents import pool, trials
+from sandbox.agents.pauses import Hold
 from sandbox.agents.trace import Trace
 from sandbox.agents.trials import GROUP_MAX, TaskTrials
 from sandbox.agents.worker_session import EXPIRED
@@ -375,3 +376,32 @@ async def test_agent_whose_import_reads_the_clock_gets_no_key_and_no_trials(batc
     for _ in range(4):
         assert list(map(text_of, await batch.run("1"))) == ["1"]
     assert not batch.groups
+
+
+async def test_rare_failures_keep_the_trials_but_frequent_ones_end_them(batch_of):
+    batch = await batch_of()
+    for _ in range(6):
+        await batch.run(*["0"] * trials.STREAK_PAYING)
+        await batch.run("1 / 0")
+        await batch.run("0")
+        await batch.run("0")
+        assert batch.agent.tasks.trials.are_on
+    for _ in range(3):
+        await batch.warm_up()
+        await batch.run("1 / 0")
+    for _ in range(8):
+        await batch.run("0")
+    assert not batch.agent.tasks.trials.are_on
+
+
+async def test_task_that_gets_its_slot_during_a_hold_is_not_tried(batch_of, nursery):
+    batch = await batch_of(has_workers=True)
+    batch.groups.clear()
+    tasks = batch.agent.tasks
+    tasks.trials.queue.slots.ask(b"busy")
+    nursery.start_soon(batch.run, "0")
+    await trio.testing.wait_all_tasks_blocked()
+    tasks._pauses.hold = Hold("the owner has paused it", "")
+    tasks.trials.queue.slots.give_back(b"busy")
+    await trio.testing.wait_all_tasks_blocked()
+    assert batch.groups == []
