@@ -43,7 +43,7 @@ from testnet.processes import COMMAND, NodeProcess, Testnet
 
 ORDERS: Final = 200
 WAITING_ORDERS: Final = 300
-APPROVED_ORDERS: Final = 40  # fewer, because each starts a process
+APPROVED_ORDERS: Final = 40
 WARM_UP_ORDERS: Final = 40
 WAIT_S: Final = 1_800.0
 _AGENT: Final = "supplier/seller"

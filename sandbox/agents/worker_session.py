@@ -45,6 +45,7 @@ from sandbox.hostcall import (
     StepNote,
 )
 from sandbox.hostcall import Answer as AnswerFrame
+from sandbox.pacing.uncontended import UncontendedLock
 from sandbox.ports import (
     AttemptCancelled,
     AttemptCompleted,
@@ -151,7 +152,7 @@ class WorkerSession[AnswererT: CallAnswerer]:
     _started: dict[int, _StartedCall] = field(default_factory=dict)  # until the guest collects them
     _failure: Exception | None = None  # the first exception from any call
     # Only set for a native agent, whose started calls send their results concurrently.
-    _send_lock: trio.Lock | None = None
+    _send_lock: UncontendedLock | None = None
 
     def park(self) -> None:
         """Suspend the task by cancelling its pending host calls without responding to them.
@@ -223,7 +224,7 @@ class WorkerSession[AnswererT: CallAnswerer]:
             return self._outcome_of(frame)
         outcome: Outcome | WorkerBroken | None = None
         if context.spec.is_native and not self.is_pinned_wasm:
-            self._send_lock = trio.Lock()
+            self._send_lock = UncontendedLock()
         async with trio.open_nursery() as nursery:
             self.nursery = nursery
             try:
@@ -327,7 +328,8 @@ class WorkerSession[AnswererT: CallAnswerer]:
         if started is None:
             why = "an earlier attempt started a call here, but the replay of the task did not"
             raise Nondeterministic(number, why=why)
-        await started.has_ended.wait()
+        if not started.has_ended.is_set():
+            await started.has_ended.wait()
         if self._failure is not None:
             raise self._failure
         del self._started[number]

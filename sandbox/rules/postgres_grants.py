@@ -11,6 +11,7 @@ import hashlib
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from identity.permissions import POSTGRES, POSTGRES_NAME, CapRight
@@ -124,7 +125,7 @@ def why_refused(agent: AgentSpec, name: str, parties: Sequence[Permissions]) -> 
 
     `agent` is the current configuration, which may be newer than the task.
     """
-    wanted = CapRight(POSTGRES, name)
+    wanted = _cap_of(name)
     if str(wanted) not in agent.postgres_caps:
         return f"{agent.name} may no longer use {wanted}"
     for party in parties:
@@ -134,6 +135,11 @@ def why_refused(agent: AgentSpec, name: str, parties: Sequence[Permissions]) -> 
             remedy = party.hint and f"; {party.hint} --cap {wanted}"
             return f"{party.who} may not use {wanted}, which {agent.name} connects to{remedy}"
     return ""
+
+
+@lru_cache(1_024)  # each statement is checked several times
+def _cap_of(name: str) -> CapRight:
+    return CapRight(POSTGRES, name)
 
 
 def _digest(text: str) -> str:

@@ -133,7 +133,7 @@ class NativeWorker:
 
     async def send(self, frame: Frame) -> None:
         """Start the task in a `Run` frame, or deliver the result of a host call."""
-        await trio.lowlevel.checkpoint()
+        await trio.lowlevel.checkpoint_if_cancelled()
         if self._is_killed:
             raise WorkerLost(why="the worker was killed")
         if isinstance(frame, Answer):

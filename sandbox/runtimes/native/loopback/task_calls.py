@@ -28,6 +28,7 @@ from sandbox.hostcall import (
     Frame,
     WaitingClient,
 )
+from sandbox.pacing import uncontended
 from sandbox.pacing.race import result_unless
 from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import (
@@ -237,7 +238,7 @@ class TaskCalls(HostCalls):
     async def _acquire(self, slots: trio.Semaphore) -> None:
         self._count(slots, 1)
         try:
-            await slots.acquire()
+            await uncontended.acquire(slots)
         except trio.Cancelled:
             self._count(slots, -1)
             raise

@@ -26,6 +26,7 @@ from sandbox.hostcall import (
 from sandbox.pacing.rate import settle
 from sandbox.pacing.signal import Signal
 from sandbox.pacing.socket_stream import FastSocketStream
+from sandbox.pacing.uncontended import UncontendedLock
 from sandbox.runtimes.native.in_jail.runner.frames import (
     CANCEL,
     GIVEN_UP_BYTES,
@@ -78,7 +79,7 @@ class RunnerChannel:
         self._stream = FastSocketStream(self.connected)
         self._parser = AddressedParser(FrameKind.CALL, FrameKind.DONE)
         self._received: Iterator[tuple[str, bool, Frame]] = iter(())
-        self._sending = trio.Lock()
+        self._sending = UncontendedLock()
         self.open_calls = self._open_bytes = self._unread_chars = 0
         self._call_ended = Signal()
         self._given_up: dict[int, trio.Event] = {}  # for each open call, by the runner's number
