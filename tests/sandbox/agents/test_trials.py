@@ -394,14 +394,17 @@ async def test_rare_failures_keep_the_trials_but_frequent_ones_end_them(batch_of
     assert not batch.agent.tasks.trials.are_on
 
 
-async def test_task_that_gets_its_slot_during_a_hold_is_not_tried(batch_of, nursery):
+async def test_task_that_gets_its_slot_during_a_hold_is_not_tried(batch_of):
     batch = await batch_of(has_workers=True)
     batch.groups.clear()
-    tasks = batch.agent.tasks
-    tasks.trials.queue.slots.ask(b"busy")
-    nursery.start_soon(batch.run, "0")
-    await trio.testing.wait_all_tasks_blocked()
-    tasks._pauses.hold = Hold("the owner has paused it", "")
-    tasks.trials.queue.slots.give_back(b"busy")
-    await trio.testing.wait_all_tasks_blocked()
+    trials = batch.agent.tasks.trials
+    trials.queue.slots.ask(b"busy")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(batch.run, "0")
+        await trio.testing.wait_all_tasks_blocked()
+        trials.pauses.hold = Hold("the owner has paused it", "")
+        trials.queue.slots.give_back(b"busy")
+        await trio.testing.wait_all_tasks_blocked()
+        trials.pauses.hold = None
+        trials.pauses.changed.notify()
     assert batch.groups == []
