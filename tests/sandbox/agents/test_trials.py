@@ -12,7 +12,6 @@ import trio.testing
 
 from akshi_mesh.features.agents.running.attempts import task_run
 from sandbox.agents import pool, trials
-from sandbox.agents.pauses import Hold
 from sandbox.agents.trace import Trace
 from sandbox.agents.trials import GROUP_MAX, TaskTrials
 from sandbox.agents.worker_session import EXPIRED
@@ -402,9 +401,10 @@ async def test_task_that_gets_its_slot_during_a_hold_is_not_tried(batch_of):
     async with trio.open_nursery() as nursery:
         nursery.start_soon(batch.run, "0")
         await trio.testing.wait_all_tasks_blocked()
-        trials.pauses.hold = Hold("the owner has paused it", "")
+        batch.agent.hold("the owner has paused it")
+        for _ in range(8):  # as if attempts had ended after that
+            trials._note_success(0)
         trials.queue.slots.give_back(b"busy")
         await trio.testing.wait_all_tasks_blocked()
-        trials.pauses.hold = None
-        trials.pauses.changed.notify()
+        batch.agent.start()
     assert batch.groups == []
