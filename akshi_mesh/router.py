@@ -58,6 +58,9 @@ LOCAL_MESSAGES_MAX = 1_024  # queued messages to this node itself; the engine re
 # CPU time per event loop step. Sync messages get more expensive as journals grow, and an agent
 # can send its own node any number of large tasks.
 TURN_S = 0.005
+# The same for storing tasks and results. Those in one step share a transaction, an fsync and their
+# messages, so that a batch of short tasks takes an eighth less CPU time than with TURN_S.
+TASKS_TURN_S = 0.015
 WINDOW_S = 0.002  # Measured: a longer window adds more latency than it saves in commits.
 FORGERIES_MAX = 3  # bad signatures of one peer before it is banned
 BAN_S = 600.0  # the first ban; each further one lasts twice as long
@@ -359,7 +362,7 @@ class MessageRouter:
         """
         if len(messages) == 1 and messages[0][0] in self.on_message:
             return 1  # the engine would only commit an empty transaction
-        is_late = time_slice(TURN_S)
+        is_late = time_slice(TASKS_TURN_S if messages[0][0] == ENVELOPE else TURN_S)
         # Journal messages can be slow to process, so they are kept out of group commits.
         if messages[0][0] != ENVELOPE or not self.window.is_shared:
             return self._engine.messages(peer, messages, is_late=is_late)
@@ -644,7 +647,7 @@ class CommitWindow:
     def _commit_some(self) -> int:
         """Commit as many changes as fit in one event loop step, and return their count."""
         changes = [change for change, _ in self._waiting]
-        made = commit_together(self._engine, changes, is_late=time_slice(TURN_S))
+        made = commit_together(self._engine, changes, is_late=time_slice(TASKS_TURN_S))
         for _, caller in self._waiting[:made]:
             trio.lowlevel.reschedule(caller)
         del self._waiting[:made]

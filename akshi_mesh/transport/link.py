@@ -67,10 +67,12 @@ BYE_S: Final = 0.2
 NOW_AGAIN_S: Final = 0.000_1  # messages within this time share a record
 # Bytes delivered per call. Other tasks run between calls, so that credit can be sent.
 _TURN_BYTES: Final = 16_384
+_TASKS_TURN_BYTES: Final = 65_536  # a whole group of short tasks
 # The CPU time for one delivery. If it takes longer, the next deliveries are smaller. Messages in
 # one delivery share a transaction, so a peer that has work for this node gets the longer time.
 _TURN_S: Final = TURN_MS / 1_000
 _USEFUL_TURN_S: Final = 0.002
+_TASKS_TURN_S: Final = 0.015  # the same for the lane of tasks
 _CHUNK_BYTES: Final = 65_536
 # The share of the event loop that one peer may use while other tasks have work.
 SHARE: Final = 0.1
@@ -535,10 +537,11 @@ class Link:
             self._share.charge(1_000 * used_s)
             if rest:
                 size -= inbox.put_back(lane, rest)
-            if self._was_too_long(used_s, len(messages)):
+            if self._was_too_long(lane, used_s, len(messages)):
                 self._turn_bytes[lane] = max(size // 4, 1)
             else:
-                self._turn_bytes[lane] = min(self._turn_bytes[lane] * 2, _TURN_BYTES)
+                bytes_max = _TASKS_TURN_BYTES if self._has_tasks(lane) else _TURN_BYTES
+                self._turn_bytes[lane] = min(self._turn_bytes[lane] * 2, bytes_max)
             inbox.handled(lane, size)
             if self._outbox.handled(lane, size):
                 self._queued.wake()
@@ -546,10 +549,13 @@ class Link:
                 await trio.lowlevel.checkpoint()
                 await self._share.settle()
 
-    def _was_too_long(self, used_s: float, count: int) -> bool:
+    def _has_tasks(self, lane: int) -> bool:
+        return lane == FIRST_LANE and self._share.takes_idle_time()
+
+    def _was_too_long(self, lane: int, used_s: float, count: int) -> bool:
         """Return whether a batch of `count` messages that took `used_s` seconds was too slow."""
         if used_s > _USEFUL_TURN_S:
-            return True
+            return used_s > _TASKS_TURN_S or not self._has_tasks(lane)
         return used_s > _TURN_S and count > 1 and not self._share.takes_idle_time()
 
     async def _deliver_timed(

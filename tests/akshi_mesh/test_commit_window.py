@@ -10,7 +10,7 @@ import trio
 import trio.testing
 from trio.testing import MockClock
 
-from akshi_mesh.router import TURN_S, WINDOW_S, CommitWindow
+from akshi_mesh.router import TASKS_TURN_S, WINDOW_S, CommitWindow
 from sync.errors import DatabaseDamaged, StoreFull
 from sync.messages import ENVELOPE
 from tests.akshi_mesh.submissions import submission
@@ -195,7 +195,7 @@ async def test_slow_changes_yield_to_event_loop(
 
     def change() -> None:
         nonlocal now_s
-        now_s += 0.6 * TURN_S
+        now_s += 0.6 * TASKS_TURN_S
         made_in.append(turn)
 
     async def count_turns() -> None:

@@ -22,7 +22,7 @@ from akshi_mesh.features.task.operations import (
     TaskInfo,
 )
 from akshi_mesh.process.machine_clock import now
-from akshi_mesh.router import TURN_S
+from akshi_mesh.router import TASKS_TURN_S
 from sandbox.pacing.signal import Signal
 from sandbox.pacing.time_slice import time_slice
 from sync.clock import Moment
@@ -79,7 +79,7 @@ class BulkTasks:
             raise BadRequest("each message needs a `message_id`")
         submissions: list[Submission] = []
         while len(submissions) < len(messages):
-            is_late = time_slice(TURN_S)
+            is_late = time_slice(TASKS_TURN_S)
             with self.node.mesh.transaction():
                 # If a task left before the fsync, a power cut could erase it without a trace.
                 self.node.database.require_flush()
@@ -144,7 +144,7 @@ class BulkTasks:
                 await self._wait(stages, count=min(count, len(wanted)), gather_s=gather_s)
         found = CollectedTasks(ended=[], missing=missing, for_person=0, why="", hint="")
         results_chars = 0
-        is_late = time_slice(TURN_S)
+        is_late = time_slice(TASKS_TURN_S)
         for task_id in [key for key, stage in stages.items() if explain or stage == "ended"]:
             with suppress(UnknownTask):  # it was just deleted, which the next call reports
                 view = self.node.mesh.tasks.views.get(task_id, "sent")
@@ -155,7 +155,7 @@ class BulkTasks:
                     found["ended"].append(self._ended(view))
             if is_late():
                 await trio.lowlevel.checkpoint()
-                is_late = time_slice(TURN_S)
+                is_late = time_slice(TASKS_TURN_S)
         return found
 
     async def _wait(self, stages: dict[bytes, SentStage], *, count: int, gather_s: float) -> None:
