@@ -184,7 +184,9 @@ def check_labels_and_browser(node, then):
     assert "shop" in str(node.post("agents_task_label", task_id=reading))
 
 
-@pytest.mark.parametrize("release", BACKUPS)
+@pytest.mark.parametrize(
+    "release", oldest_and_newest(BACKUPS, others=pytest.mark.job("releases_extended"))
+)
 def test_backup_from_release_is_restored(release, tmp_path):
     facts = facts_of(release)
     node = Node(tmp_path / "home", since_ms=facts["ended_ms"] + 60_000)

@@ -37,20 +37,23 @@ MODEL_PORT = "11434"
 LONG = pytest.mark.job("releases_extended")
 # These pages begin where the reader has run `init`.
 AFTER_INIT = [
-    *(f"docs/reference/capabilities/{capability.value}.md" for capability in Capability),
-    "docs/reference/approvals.md",
-    "docs/howto/clients.md",
+    *(
+        pytest.param(f"docs/reference/capabilities/{capability.value}.md", marks=LONG)
+        for capability in Capability
+    ),
+    pytest.param("docs/reference/approvals.md", marks=LONG),
+    pytest.param("docs/howto/clients.md", marks=LONG),
     "docs/howto/python-agents.md",
-    pytest.param("docs/howto/native-agents.md", marks=needs_jail),
+    pytest.param("docs/howto/native-agents.md", marks=[LONG, needs_jail]),
     pytest.param("docs/howto/libraries.md", marks=[LONG, needs_jail]),
 ]
 FROM_SCRATCH = [
     pytest.param("docs/howto/batches.md", marks=LONG),
-    "docs/howto/files.md",
+    pytest.param("docs/howto/files.md", marks=LONG),
     pytest.param("docs/howto/first-agent.md", marks=LONG),
     pytest.param("docs/howto/journals.md", marks=LONG),
-    "docs/howto/record-queries.md",
-    "docs/howto/records.md",
+    pytest.param("docs/howto/record-queries.md", marks=LONG),
+    pytest.param("docs/howto/records.md", marks=LONG),
     pytest.param("docs/howto/sites.md", marks=LONG),
     pytest.param("docs/howto/typed-agents.md", marks=LONG),
     pytest.param("docs/howto/fleet.md", marks=[LONG, needs_broker]),
