@@ -14,6 +14,11 @@ FUNCTION_LINES_MAX = 60
 PUBLIC_APIS = ("sandbox/runtimes/native/in_jail/akshi_agent.py", "akshi_mesh/client/")
 # The only parts of the manual that may name a past release.
 HISTORY = ("CHANGELOG.md", "docs/adr/", "docs/spec/", "docs/reference/compatibility.md")
+# The internals, and the generated pages.
+UNCOUNTED_PAGES = {
+    *("architecture", "debugging", "dependencies", "releasing", "roadmap", "threat-model"),
+    *("cli", "events", "operations", "python-client", "python-sdk", "runtime-toml", "storage"),
+}
 # A number such as 0.11 after a word that makes it a release, unless a unit makes it an amount.
 RELEASE = re.compile(
     r"\b(?:releases?|akshi|since|before|after|until|up to|than|from|on|in|of|runs?|running|needs)"
@@ -134,6 +139,15 @@ def test_adr_numbers_are_unique() -> None:
 )
 def test_pages_that_tend_to_become_logs_stay_short(page: str, bytes_max: int) -> None:
     assert (ROOT / page).stat().st_size <= bytes_max
+
+
+def test_users_pages_stay_short() -> None:
+    folders = ("", "howto", "tutorial", "reference", "reference/capabilities")
+    pages = [page for folder in folders for page in (ROOT / "docs" / folder).glob("*.md")]
+    pages.append(ROOT / "docs/explanation/performance.md")
+    texts = {page: page.read_bytes() for page in pages if page.stem not in UNCOUNTED_PAGES}
+    assert [page.name for page, text in texts.items() if len(text) > 30_000] == []
+    assert sum(len(text.split()) for text in texts.values()) <= 80_000
 
 
 def test_newest_release_notes_stay_short() -> None:
