@@ -9,6 +9,7 @@ from typing import Final
 _MODULE: Final = re.compile(r"(?=\(core module \(;)")
 _FUNCTION: Final = re.compile(r"(?=\n +\(func \(;)")
 _STACK_EXPORT: Final = re.compile(r'\(export "__stack_pointer" \(global (\d+)\)\)')
+_GLOBAL: Final = re.compile(r"(\n +\(global \(;(\d+);\)) \(mut i32\)")
 _GLOBAL_IMPORT: Final = re.compile(
     r'(\(import "[^"]+" "(?!__stack_pointer")[^"]+" \(global \(;\d+;\)) \(mut i32\)'
 )
@@ -40,7 +41,9 @@ def freeze_globals(text: str) -> str:
 
 def _with_frozen_globals(module: str) -> str:
     if stack := _STACK_EXPORT.search(module):  # this module defines all the shared globals
-        module = re.sub(rf"(\n +\(global \(;(?!{stack[1]};)\d+;\)) \(mut i32\)", r"\1 i32", module)
+        module = _GLOBAL.sub(
+            lambda found: found[0] if found[2] == stack[1] else f"{found[1]} i32", module
+        )
     if '(import "main" "memory" ' in module:  # the linker's start function, which has already run
         module = re.sub(r"global\.set \d+", "unreachable", module)
     return _GLOBAL_IMPORT.sub(r"\1 i32", module)
