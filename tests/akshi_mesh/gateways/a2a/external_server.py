@@ -82,7 +82,9 @@ def serving(application_at) -> Iterator[str]:
     """Run the ASGI application that `application_at` returns for a URL, and yield that URL."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        config = uvicorn.Config(application_at(url), log_level="error", timeout_keep_alive=600)
+        config = uvicorn.Config(
+            application_at(url), ws="none", log_level="error", timeout_keep_alive=600
+        )
         server = uvicorn.Server(config)
         thread = Thread(target=server.run, kwargs={"sockets": [listener]})
         thread.start()
