@@ -120,7 +120,8 @@ def test_owner_gets_one_post_without_the_error(desk, run):
         str(post) for post in desk.insurer.process.client.call(tasks.unread) if agent in str(post)
     ]
     assert len(texts) in (1, 2), "a busy machine can take more than a minute"
-    assert f"akshi-node --home {desk.insurer.home} task resume --agent {agent}" in texts[0]
+    program = f"akshi-node --home {desk.insurer.home} -c {desk.insurer.home}/runtime.toml"
+    assert f"{program} task resume --agent {agent}" in texts[0]
     assert ERROR not in str(texts)
 
 
