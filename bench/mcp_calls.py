@@ -28,7 +28,7 @@ CALLS: Final = 100
 WARM_UP_CALLS: Final = 5
 TEXT_CHARS: Final = {"small": 256, "large": 15_000}  # The gateway cuts a longer answer.
 
-_Calls = Callable[[str, int], None]  # passes a text that many times
+_Calls = Callable[[str, int], None]  # passes the string that many times
 
 
 async def _call(url: str, token: str, tool: str, arguments: dict[str, str], times: int) -> None:

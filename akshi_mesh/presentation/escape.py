@@ -76,7 +76,7 @@ def escaped(character: str) -> str:
 
 def unhidden(text: str) -> str:
     """Escape invisible Unicode joiners and variation selectors, unless needed to render `text`."""
-    if text.isascii():  # This takes constant time, and a dashboard page has thousands of texts.
+    if text.isascii():  # This takes constant time, and a dashboard page has thousands of strings.
         return text
 
     def shown(run: re.Match[str]) -> str:

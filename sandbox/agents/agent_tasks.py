@@ -123,7 +123,7 @@ class AgentTasks:
     async def run(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
         """Run a task when a worker is free, and return its outcome.
 
-        If `is_begun`, the caller has stored the task as running already. It must then keep to
+        If `is_begun`, the caller already stored the task as running. It must then keep to
         `task_slots`, or a Python agent puts the task back.
 
         Raises:

@@ -70,7 +70,7 @@ def may_have_trials(spec: AgentSpec) -> bool:
 
 @dataclass(slots=True, eq=False)
 class TaskTrial:
-    """A task's wait for its trial, and what the trial has shown."""
+    """One task's place in a group, and the outcome of its trial."""
 
     task: TaskRun
     outcome: Outcome | None = None  # None if the task needs an attempt

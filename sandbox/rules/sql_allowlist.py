@@ -131,10 +131,12 @@ FUNCTIONS = frozenset(
     }
 ) | {
     ROOM,
+    # Full-text search with FTS5.
     "match",
     "bm25",
     "highlight",
-    "snippet",  # of FTS5
+    "snippet",
+    # Vector search with sqlite-vec.
     "vec_add",
     "vec_bit",
     "vec_distance_cosine",
